@@ -66,12 +66,14 @@ from dray.scheduler.planning.reconcile.data.copies import (
     pin_after_copy_removed,
     with_copy_generation,
 )
+from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
 from dray.scheduler.volumes.core.mounts import with_mounting_services
-from dray.scheduler.volumes.core.moves import services_using_volume, volume_in_use_error
+from dray.scheduler.volumes.core.moves import volume_in_use_error
 from dray.views import (
     CopyOptions,
     ExecInput,
@@ -458,12 +460,10 @@ class StreamHandlers:
                 raise InvalidRequest(
                     "a copy needs a container or a volume", context={"field": "options"}
                 )
-            state = self._states.current()
-            snapshot = state.snapshot
+            snapshot = self._states.current().snapshot
             if volume.is_emptied:
-                for key in services_using_volume(snapshot, volume.project, volume.name):
-                    if state.task_index.tasks_of_service(key):
-                        raise volume_in_use_error(key)
+                for _, task in list_tasks(snapshot, VolumeKey(volume.project, volume.name)):
+                    raise volume_in_use_error(task.slot.service_key)
             project = snapshot.projects.get(volume.project)
             known = project.spec.volumes if project and volume.is_emptied else ()
             made = next((spec for spec in known if spec.name == volume.name), None)

@@ -9,6 +9,7 @@ from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import VolumeSpec, is_in_engine
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
+from dray.scheduler.planning.reconcile.data.users import list_services
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.volumes.backups.core import restore_plan
 from dray.scheduler.volumes.backups.core.volumes import PolicyVolume
@@ -16,7 +17,6 @@ from dray.scheduler.volumes.core.groups import GroupVolume, VolumeGroup, list_gr
 from dray.scheduler.volumes.core.moves import check_placement, pin_draft
 from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.scheduler.volumes.core.promotion import Takeover, promote_volumes
-from dray.scheduler.volumes.core.recovery import services_mounting
 from dray.scheduler.volumes.core.releases import pin_new_lineage
 from dray.views import ForkVolumeResponse
 
@@ -81,7 +81,7 @@ def plan_fork(
             f"{source.display_name} is on {view.name_of(node_id)}, which does not respond",
             hint="see `dray node ls`",
         )
-    users = frozenset(services_mounting(snapshot, key))
+    users = list_services(snapshot, key)
     check_placement(snapshot, users, snapshot.nodes[node_id], nodes, action="fork")
     restore_plan.refuse_if_in_use(snapshot, nodes, key)
     warnings = [
@@ -92,7 +92,7 @@ def plan_fork(
         and other != key
         and pin.node_id != node_id
         and not (pin.is_removed or pin.export)
-        and users & services_mounting(snapshot, other)
+        and users & list_services(snapshot, other)
     ]
     warnings += (
         f"{source.display_name} shares a service with {volume.display_name}; forks of the two are "

@@ -22,6 +22,7 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.replication_records import VolumeReplication
@@ -249,10 +250,14 @@ def _build_group(
 
 
 def list_group_tasks(snapshot: Snapshot, group: VolumeGroup) -> list[TaskAssignment]:
-    """Return the tasks on the group's node that may use its volumes, also those that stop."""
-    assignment = snapshot.assignments.get(group.node_id)
-    tasks = assignment.tasks if assignment else ()
-    return [task for task in tasks if task.slot.service_key in group.services]
+    """Return the tasks on the group's node that mount its volumes, also those that stop."""
+    tasks = {
+        task.task_id: task
+        for volume in group.volumes
+        for _, task in list_tasks(snapshot, volume.key, group.node_id)
+        if task.slot.service_key in group.services
+    }
+    return sorted(tasks.values(), key=lambda task: (task.slot, task.task_id))
 
 
 class ServiceImage(NamedTuple):

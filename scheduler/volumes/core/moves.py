@@ -1,11 +1,11 @@
-"""Re-pins a volume to the node that it was copied to, and finds the services that use a volume."""
+"""Re-pins a volume to the node that it was copied to."""
 
 from __future__ import annotations
 
 import dataclasses
 
 from dray.errors import FailedPrecondition, NotFound
-from dray.model import MountKind, NodeRecord, ServiceKey, StoreRevision, is_in_engine
+from dray.model import NodeRecord, ServiceKey, StoreRevision, is_in_engine
 from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.ownership.names import NameOwnership
@@ -18,6 +18,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     pin_volume_to_node,
     volume_display_name,
 )
+from dray.scheduler.planning.reconcile.data.users import list_services, list_tasks
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
@@ -30,25 +31,8 @@ __all__ = [
     "check_placement",
     "move_volume",
     "pin_draft",
-    "services_using_volume",
     "volume_in_use_error",
 ]
-
-
-def services_using_volume(snapshot: Snapshot, project: str, volume: str) -> frozenset[ServiceKey]:
-    """Return who mounts a project's volume, by Docker's name: also runs, and other projects."""
-    keys = {
-        (name, spec.key)
-        for name, record in snapshot.projects.items()
-        for spec in record.spec.volumes
-        if spec.name == volume and (name == project or spec.external)
-    }
-    return frozenset(
-        key
-        for key, service in snapshot.services.items()
-        for mount in service.spec.task.container.mounts
-        if mount.kind is MountKind.VOLUME and (key.project, mount.source) in keys
-    )
 
 
 def volume_in_use_error(service: ServiceKey) -> FailedPrecondition:
@@ -104,14 +88,12 @@ def move_volume(
         raise FailedPrecondition(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"
         )
-    using = services_using_volume(snapshot, project, volume)
+    key = VolumeKey(project, volume)
     # Before asking the user to stop them.
-    check_placement(snapshot, using, target, observed or {}, action="move")
-    for assignment in snapshot.assignments.values():
-        for task in assignment.tasks:
-            if task.slot.service_key in using:
-                raise volume_in_use_error(task.slot.service_key)
-    old = snapshot.volume_pins.get(VolumeKey(project, volume))
+    check_placement(snapshot, list_services(snapshot, key), target, observed or {}, action="move")
+    for _, task in list_tasks(snapshot, key):
+        raise volume_in_use_error(task.slot.service_key)
+    old = snapshot.volume_pins.get(key)
     if old is not None and any(copy.node_id == node_id for copy in old.stale_copies):
         name, label = target.name, volume_display_name(snapshot, old)
         raise FailedPrecondition(
@@ -119,9 +101,7 @@ def move_volume(
             hint=f"remove it with `dray volume rm {label} --node {name}`, or use it with "
             f"`dray volume recover {label} --from {name}`",
         )
-    pin = pin_volume_to_node(
-        snapshot, VolumeKey(project, volume), node_id, call.now_unix_s, is_made=True
-    )
+    pin = pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=True)
     return pin_draft(snapshot, pin, MoveVolumeResponse())
 
 

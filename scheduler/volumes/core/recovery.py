@@ -12,7 +12,6 @@ from itertools import islice
 from typing import Final
 
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
-from dray.model import ServiceKey
 from dray.names import NodeId, check_project_name
 from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
@@ -26,17 +25,14 @@ from dray.scheduler.planning.reconcile.data.copies import (
     pinned_node_name,
     volume_display_name,
 )
+from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.scheduler.volumes.core.moves import (
-    pin_draft,
-    services_using_volume,
-    volume_in_use_error,
-)
+from dray.scheduler.volumes.core.moves import pin_draft, volume_in_use_error
 from dray.templates.swarm import could_expand_to
 from dray.views import RecoverVolumeResponse
 
-__all__ = ["lost_volume_warnings", "recover_volume", "services_mounting"]
+__all__ = ["lost_volume_warnings", "recover_volume"]
 
 _LISTED_VOLUMES_MAX: Final = 10  # volumes in one message
 
@@ -156,30 +152,12 @@ def _choose_copy(
             f"{volume_display_name(snapshot, pin)}",
             hint=f"stale copies are on: {names}" if names else "no node has a stale copy",
         )
-    assignment = snapshot.assignments.get(pin.node_id)
-    if assignment is not None and not is_node_lost(snapshot, nodes, pin.node_id):
-        users = services_mounting(snapshot, VolumeKey(pin.project, pin.volume))
-        for task in assignment.tasks:
-            if task.slot.service_key in users:
-                raise volume_in_use_error(task.slot.service_key)
+    key = VolumeKey(pin.project, pin.volume)
+    if not is_node_lost(snapshot, nodes, pin.node_id):
+        for _, task in list_tasks(snapshot, key, pin.node_id):
+            raise volume_in_use_error(task.slot.service_key)
     node = nodes.get(node_id)
     is_absent = (
         node is not None and node.has_reported_all_volumes and pin.volume not in node.volumes
     )
-    key = VolumeKey(pin.project, pin.volume)
     return pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=not is_absent)
-
-
-def services_mounting(snapshot: Snapshot, mounted: VolumeKey) -> set[ServiceKey]:
-    """Return the services that mount a volume or a path, also under a name with placeholders."""
-    record = snapshot.projects.get(mounted.project)
-    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
-    volume = mounted.volume.partition("//")[0]  # the directory of one replica has its slot appended
-    return {*services_using_volume(snapshot, mounted.project, volume)} | {
-        key
-        for key, service in snapshot.services.items()
-        if key.project == mounted.project
-        for mount in service.spec.task.container.mounts
-        if could_expand_to(names.get(mount.source, mount.source), volume)
-        or could_expand_to(f"{mounted.project}_{mount.source}", volume)
-    }

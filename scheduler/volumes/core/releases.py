@@ -19,13 +19,13 @@ from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.project_revert import revert_project
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.reverts import is_task_undone, waits_for_reverted_data
+from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.volumes.core.groups import (
     VolumeGroup,
     lineage_of,
-    list_group_tasks,
     list_groups,
 )
 from dray.scheduler.volumes.core.moves import pin_draft
@@ -191,13 +191,9 @@ def _list_data(snapshot: Snapshot, project: str) -> set[str]:
 def find_blocking_service(view: ClusterView, group: VolumeGroup) -> str:
     """Return a service that must stop before a group's data is replaced; empty: there is none."""
     snapshot, project = view.snapshot, group.key.project
-    reverting = {volume.spec.key for volume in group.volumes if volume.pin.is_reverting}
-    for task in list_group_tasks(snapshot, group):
-        key = task.slot.service_key
-        record = snapshot.service_revision(key, task.service_revision)
-        mounts = record.spec.task.container.mounts if record else ()
-        if key.project == project and any(mount.source in reverting for mount in mounts):
-            return key.service
+    for volume in (volume for volume in group.volumes if volume.pin.is_reverting):
+        for _, task in list_tasks(snapshot, volume.key, group.node_id):
+            return task.slot.service
     for node_id, assignment in snapshot.assignments.items():
         for task in () if view.is_lost(node_id) else assignment.tasks:
             if task.slot.project == project and is_task_undone(snapshot, task):

@@ -25,18 +25,22 @@ from dray.scheduler.planning.reconcile.data.copies import (
     pin_volume_to_node,
     stale_copy_on,
 )
-from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
+from dray.scheduler.planning.reconcile.data.users import (
+    find_owner_slots,
+    list_services,
+    list_tasks,
+    strip_slot_suffix,
+)
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.scheduler.volumes.backups.core.volumes import PolicyVolume, require_pin, strip_slot_suffix
+from dray.scheduler.volumes.backups.core.volumes import PolicyVolume, require_pin
 from dray.scheduler.volumes.core.moves import (
     check_placement,
     pin_draft,
     volume_in_use_error,
 )
-from dray.scheduler.volumes.core.recovery import services_mounting
 from dray.scheduler.volumes.core.releases import pin_new_lineage
-from dray.templates.swarm import could_expand_to, has_placeholders
+from dray.templates.swarm import could_expand_to
 from dray.views import RestoreVolumeResponse, VolumeTarget
 
 __all__ = ["choose_restore_node", "describe_destination", "pin_restored_volume", "refuse_if_in_use"]
@@ -89,54 +93,9 @@ def _is_written_by_project(snapshot: Snapshot, project: str, path: str) -> bool:
 
 def refuse_if_in_use(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey) -> None:
     """Raise `FailedPrecondition` if a task on a node that is not lost may write to a volume."""
-    users, owners = services_mounting(snapshot, key), _find_owner_slots(snapshot, key)
-    pin = snapshot.volume_pins.get(key)
-    for node_id, assignment in snapshot.assignments.items() if users else ():
-        if is_node_lost(snapshot, nodes, node_id):
-            continue
-        # Replicas on one node may see the same directory, whichever of them it is pinned for.
-        is_visible = pin is not None and pin.node_id == node_id and key.volume.startswith("/")
-        for task in assignment.tasks:
-            is_owner = not owners or task.slot.slot in owners
-            if task.slot.service_key in users and (is_owner or is_visible):
-                raise volume_in_use_error(task.slot.service_key)
-
-
-def _list_mount_sources(snapshot: Snapshot, key: VolumeKey) -> list[tuple[ServiceKey, str]]:
-    """Return the services that mount a volume, each with its name for it before expansion."""
-    record = snapshot.projects.get(key.project)
-    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
-    return [
-        (service, source)
-        for service in services_mounting(snapshot, key)
-        for mount in snapshot.services[service].spec.task.container.mounts
-        if could_expand_to(
-            source := names.get(mount.source, mount.source), strip_slot_suffix(key.volume)
-        )
-    ]
-
-
-def _find_owner_slots(snapshot: Snapshot, key: VolumeKey) -> frozenset[int]:
-    """Return the slots whose own data a volume is; empty: it is shared, or that is unknown."""
-    name = strip_slot_suffix(key.volume)
-    if name != key.volume:
-        return frozenset({int(key.volume.rpartition("/")[2])})
-    if _list_sibling_directories(snapshot, key):
-        return frozenset({1})  # the first replica's directory has no suffix
-    sources = _list_mount_sources(snapshot, key)
-    if {service for service, _ in sources} != services_mounting(snapshot, key) or not all(
-        has_placeholders(source) for _, source in sources
-    ):
-        return frozenset()
-    # A stopped service has no replicas, so the name's numbers are candidates too.
-    numbers = {1, *map(int, re.findall(r"[0-9]{1,6}", name))}
-    return frozenset(
-        slot
-        for service, source in sources
-        for spec in (snapshot.services[service].spec,)
-        for slot in numbers.union(range(1, spec.mode.replicas + 1))
-        if volume_name_for_slot(source, service, spec, slot) == name
-    )
+    for node_id, task in list_tasks(snapshot, key):
+        if not is_node_lost(snapshot, nodes, node_id):
+            raise volume_in_use_error(task.slot.service_key)
 
 
 def _list_sibling_directories(snapshot: Snapshot, key: VolumeKey) -> list[VolumePin]:
@@ -200,7 +159,7 @@ def choose_restore_node(
         for key, pin in snapshot.volume_pins.items()
         if key.project == volume.key.project
         and key not in keys
-        and services & services_mounting(snapshot, key)
+        and services & list_services(snapshot, key)
     }
 
     def rank(node: NodeRecord) -> tuple[bool, bool, int, str]:
@@ -217,18 +176,18 @@ def _find_related(
 ) -> tuple[frozenset[ServiceKey], list[VolumeKey]]:
     """Return the services and volumes that must be on one node with a volume; it comes first."""
     users = {
-        other: services_mounting(snapshot, other)
+        other: list_services(snapshot, other)
         for other in (key, *snapshot.volume_pins)
         if other.project == key.project
     }
-    keys, owners = [key], _find_owner_slots(snapshot, key)
+    keys, owners = [key], find_owner_slots(snapshot, key)
     for member in keys:  # it grows
         keys += [
             other
             for other in sorted(users)
             if other not in keys
             and users[other] & users[member]
-            and not (owners and owners.isdisjoint(_find_owner_slots(snapshot, other) or owners))
+            and not (owners and owners.isdisjoint(find_owner_slots(snapshot, other) or owners))
         ]
     return frozenset(service for member in keys for service in users[member]), keys
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -11,15 +10,17 @@ from dray.compose.checks.databases import find_database_mounts
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound
 from dray.model import (
     BackupPolicy,
-    MountKind,
     ProjectSpec,
-    ServiceKey,
     ServiceSpec,
     TaskAssignment,
     is_everywhere,
 )
 from dray.scheduler.api.core.lookup import services_of
-from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
+from dray.scheduler.planning.reconcile.data.users import (
+    list_data_mounts,
+    list_tasks,
+    strip_slot_suffix,
+)
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import could_expand_to, has_placeholders
@@ -76,11 +77,6 @@ class VolumeUser:
     names: frozenset[str]
     written_names: frozenset[str]
     database_names: frozenset[str]
-
-
-def strip_slot_suffix(name: str) -> str:
-    """Return a pin's name without the slot that marks one replica's directory."""
-    return re.sub(r"//[0-9]+$", "", name)
 
 
 def list_policy_volumes(snapshot: Snapshot, project: str = "") -> list[PolicyVolume]:
@@ -188,10 +184,9 @@ def group_with(snapshot: Snapshot, volume: PolicyVolume) -> list[PolicyVolume]:
         and (other.pin.node_id, other.pin.export) == (pin.node_id, "")
         and _timing_of(other.policy) == _timing_of(volume.policy)
     ]
-    users = _list_users(snapshot, pin) if candidates else []
     group = [volume]
-    for member in group:  # it grows
-        names = {name for user in users if member.name_on_node in user.names for name in user.names}
+    for member in group if candidates else ():  # it grows
+        names = {name for user in _describe_users(snapshot, member) for name in user.names}
         group += [
             other for other in candidates if other.name_on_node in names and other not in group
         ]
@@ -214,8 +209,8 @@ def find_service_task(snapshot: Snapshot, volume: PolicyVolume, purpose: str) ->
     runners = {spec.name for spec in volume.policy.select_runners(item.spec for item in records)}
     users = [
         user
-        for user in _list_users(snapshot, require_pin(volume))
-        if name in user.names and not user.task.stop and user.task.slot.service in runners
+        for user in _describe_users(snapshot, volume)
+        if not user.task.stop and user.task.slot.service in runners
     ]
     if not users:
         who = f"{volume.key.project}/{service}" if service else "no service that mounts it"
@@ -234,28 +229,16 @@ def find_service_task(snapshot: Snapshot, volume: PolicyVolume, purpose: str) ->
     )
 
 
-def _list_users(snapshot: Snapshot, pin: VolumePin) -> Sequence[VolumeUser]:
-    """Return the tasks of a pin's project on its node."""
-    assignment, project = snapshot.assignments.get(pin.node_id), snapshot.projects.get(pin.project)
-    if assignment is None or project is None:
-        return []
-    declared = {spec.key: spec.name for spec in project.spec.volumes}
+def _describe_users(snapshot: Snapshot, volume: PolicyVolume) -> Sequence[VolumeUser]:
+    """Return the tasks of a volume's project that mount it on its node."""
     users = []
-    for task in assignment.tasks:
-        key: ServiceKey = task.slot.service_key
-        record = snapshot.service_revision(key, task.service_revision)
-        if key.project != pin.project or record is None:
+    for _, task in list_tasks(snapshot, volume.key, require_pin(volume).node_id):
+        record = snapshot.service_revision(task.slot.service_key, task.service_revision)
+        if task.slot.project != volume.key.project or record is None:
             continue
         container = record.spec.task.container
-        names = {
-            mount: volume_name_for_slot(source, key, record.spec, task.slot.slot)
-            for mount in container.mounts
-            if (
-                source := mount.source
-                if mount.kind is MountKind.BIND
-                else declared.get(mount.source)
-            )
-        }
+        mounts = list_data_mounts(snapshot, record)
+        names = {item.mount: item.expand(task.slot.slot) for item in mounts}
         written = frozenset(name for mount, name in names.items() if not mount.read_only)
         databases = frozenset(
             names[item] for item in find_database_mounts(container) if item in names

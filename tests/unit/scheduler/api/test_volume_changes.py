@@ -11,9 +11,10 @@ from dray.model import Mount, MountKind, ProjectSpec, VolumeSpec
 from dray.names import RequestId
 from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.api.writes.core.rules.volumes import resolve_volume_names
+from dray.scheduler.planning.reconcile.data.users import list_services
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.scheduler.volumes.core.moves import move_volume, services_using_volume
+from dray.scheduler.volumes.core.moves import move_volume
 from dray.templates.swarm import REPLICA_VOLUME_SUFFIX
 from tests.builders import (
     a_container,
@@ -178,5 +179,6 @@ def test_who_mounts_a_volume() -> None:
         services={**store.services, a_key(project="bank"): other},
         projects={**store.projects, "bank": bank},
     )
-    assert services_using_volume(store, "shop", "shop_data") == {a_key(), a_key(project="bank")}
-    assert services_using_volume(store, "bank", "shop_data") == {a_key(project="bank")}
+    for project in ("shop", "bank"):
+        users = list_services(store, VolumeKey(project, "shop_data"))
+        assert users == {a_key(), a_key(project="bank")}

@@ -22,6 +22,7 @@ from tests.unit.scheduler.api.test_ownership import call_as
 VOLUMES = """
 services:
   db: {image: "db:1", volumes: ["data:/data", "wal:/wal"], deploy: {replicas: 2}}
+  web: {image: "web:1"}
 volumes:
   data: {name: "data-{{.Task.Slot}}", x-dray: {backup: {to: s3}}}
   wal: {name: "wal-{{.Task.Slot}}"}
