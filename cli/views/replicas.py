@@ -39,6 +39,7 @@ def replication_to_json(volume: ReplicatedVolume) -> dict[str, object]:
         "is_failover_armed": volume.is_failover_armed,
         "activity": volume.activity,
         "problem": volume.problem,
+        "failover_obstacle": volume.failover_obstacle,
     }
 
 

@@ -267,7 +267,7 @@ class NodeVolume:
     """A named volume on the node; `key` is its key under `volumes:`, `name` is Docker's.
 
     An anonymous volume has an `AnonymousVolumeKey`, and `used_unix_s`: the last start or exit with
-    it.
+    it. It `is_dispensable` if it has no files, or if its slot now runs without it.
     """
 
     project: str
@@ -276,6 +276,7 @@ class NodeVolume:
     driver: str = ""
     created_unix_s: float = 0.0
     used_unix_s: float = 0.0
+    is_dispensable: bool = False
 
 
 @dataclass(frozen=True, slots=True)

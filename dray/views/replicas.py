@@ -46,6 +46,8 @@ class ReplicatedVolume:
         is_failover_armed: It would fail over by itself if its node were lost now.
         activity: What is being done with it, apart from the regular snapshots; empty: nothing.
         problem: Why it is less protected than it should be; empty: it is not.
+        failover_obstacle: Why it would not fail over now, even if only for a moment; empty: it
+            would, or its services have no `volume_loss`.
     """
 
     project: str = ""
@@ -57,6 +59,7 @@ class ReplicatedVolume:
     is_failover_armed: bool = False
     activity: str = ""
     problem: str = ""
+    failover_obstacle: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,8 @@ from dray.names import NodeId
 from dray.scheduler.volumes.core.groups import VolumeGroup
 from dray.scheduler.volumes.core.leases import WitnessReports, build_assignments, with_acquired
 from dray.scheduler.volumes.core.nodes import ClusterView
-from dray.scheduler.volumes.term import Term
+from dray.scheduler.volumes.core.remains import with_remains
+from dray.scheduler.volumes.term import Change, Term
 
 __all__ = ["LeaseSync"]
 
@@ -71,16 +72,23 @@ class LeaseSync:
     def list_due_nodes(self, view: ClusterView, node_ids: Collection[NodeId]) -> Iterator[NodeId]:
         """Yield those of the nodes that `sync` should be called for."""
         assignments, now_s = self._build_assignments(view), self._term.clock.monotonic_s()
+        outdated = {node for group in self._list_outdated(view) for node in _list_nodes(group)}
         for node_id in node_ids:
             state, wanted = self._nodes[node_id], assignments.get(node_id, LeaseAssignment())
-            if state.sent != (view.boot_number_of(node_id), wanted) or (
-                now_s >= state.due_at_s and (state.error or wanted.held or wanted.witnessed)
+            if (
+                node_id in outdated
+                or state.sent != (view.boot_number_of(node_id), wanted)
+                or (now_s >= state.due_at_s and (state.error or wanted.held or wanted.witnessed))
             ):
                 yield node_id
 
     async def sync(self, node_id: NodeId) -> None:
-        """Send a node its leases, and store which of them it enforces."""
+        """Send a node its leases, and store which of them it enforces, and what they miss."""
         term = self._term
+        for group in self._list_outdated(term.view()):
+            if node_id in _list_nodes(group):
+                with contextlib.suppress(DrayError):  # it stays due
+                    await term.commit(group, _record_remains)
         states = await self._assign(node_id, ())
         view = term.view()
         acquired = {lease_id for lease_id, state in states.items() if state.is_acquired}
@@ -108,6 +116,14 @@ class LeaseSync:
 
         await asyncio.gather(*map(ask, filter(self._term.view().is_connected, witnesses)))
         return reports
+
+    def _list_outdated(self, view: ClusterView) -> list[VolumeGroup]:
+        """Return the groups whose stored state lacks what is known of their node's remains."""
+        return [
+            group
+            for group in self._term.list_groups(view.snapshot)
+            if any(with_remains(view, group, v.state) != v.state for v in group.volumes)
+        ]
 
     async def _assign(self, node_id: NodeId, to_revoke: tuple[str, ...]) -> dict[str, LeaseState]:
         term, state = self._term, self._nodes[node_id]
@@ -157,3 +173,13 @@ class LeaseSync:
             self._assignments_pins = view.snapshot.volume_pins
             self._assignments = build_assignments(view.snapshot)
         return self._assignments
+
+
+def _list_nodes(group: VolumeGroup) -> set[NodeId]:
+    """Return a group's node, and its witnesses, which stand in for it while it is down."""
+    leases = (lease for volume in group.volumes for lease in volume.state.leases)
+    return {group.node_id, *(node_id for lease in leases for node_id in lease.witnesses)}
+
+
+def _record_remains(view: ClusterView, group: VolumeGroup) -> Change:
+    return [v.with_state(with_remains(view, group, v.state)) for v in group.volumes], ()

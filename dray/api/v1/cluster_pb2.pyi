@@ -9382,6 +9382,7 @@ class ReplicatedVolume(_message.Message):
     IS_FAILOVER_ARMED_FIELD_NUMBER: _builtins.int
     ACTIVITY_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    FAILOVER_OBSTACLE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its project."""
     volume: _builtins.str
@@ -9398,6 +9399,8 @@ class ReplicatedVolume(_message.Message):
     """What is being done with it, apart from the regular snapshots; empty: nothing."""
     problem: _builtins.str
     """Why it is less protected than it should be; empty: it is not."""
+    failover_obstacle: _builtins.str
+    """Why it would not fail over now, even if only for a moment; empty: it would, or has no `volume_loss`."""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]:
         """The others."""
@@ -9414,10 +9417,11 @@ class ReplicatedVolume(_message.Message):
         is_failover_armed: _builtins.bool = ...,
         activity: _builtins.str = ...,
         problem: _builtins.str = ...,
+        failover_obstacle: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["activity", b"activity", "copies", b"copies", "is_failover_armed", b"is_failover_armed", "name", b"name", "node", b"node", "problem", b"problem", "project", b"project", "replicas", b"replicas", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activity", b"activity", "copies", b"copies", "failover_obstacle", b"failover_obstacle", "is_failover_armed", b"is_failover_armed", "name", b"name", "node", b"node", "problem", b"problem", "project", b"project", "replicas", b"replicas", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

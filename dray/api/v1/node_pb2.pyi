@@ -909,6 +909,7 @@ class NodeVolume(_message.Message):
     DRIVER_FIELD_NUMBER: _builtins.int
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     USED_UNIX_S_FIELD_NUMBER: _builtins.int
+    IS_DISPENSABLE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     key: _builtins.str
@@ -921,6 +922,8 @@ class NodeVolume(_message.Message):
     """When it was made, by Docker's record."""
     used_unix_s: _builtins.float
     """Of an anonymous volume: when a container with it last started or exited; 0: none has."""
+    is_dispensable: _builtins.bool
+    """Of an anonymous volume: it has no files, or its slot now runs without it. False: it may have data."""
     def __init__(
         self,
         *,
@@ -930,10 +933,11 @@ class NodeVolume(_message.Message):
         driver: _builtins.str = ...,
         created_unix_s: _builtins.float = ...,
         used_unix_s: _builtins.float = ...,
+        is_dispensable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "is_dispensable", b"is_dispensable", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

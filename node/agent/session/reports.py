@@ -8,8 +8,10 @@ resends everything.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock, sleep_in_step
@@ -31,6 +33,7 @@ from dray.model import AttemptReport, NodeCapacity, NodeUsage, RouteRequests, Ta
 from dray.names import TaskId
 from dray.node.agent.agent import Agent
 from dray.node.agent.faults import FaultRegistry
+from dray.node.agent.session.volume_contents import AnonymousVolumeInspector
 from dray.node.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
@@ -52,6 +55,8 @@ USAGE_REPORT_INTERVAL_S: Final = 5.0
 REQUEST_REPORT_INTERVAL_S: Final = 2.0
 PULL_REPORT_INTERVAL_S: Final = 1.0
 VOLUME_REPORT_INTERVAL_S: Final = 60.0
+# Below the write lease, so that the loss which a failover states covers files that were not seen.
+EMPTY_VOLUME_POLL_INTERVAL_S: Final = 2.0
 ENCRYPTION_REPORT_INTERVAL_S: Final = 1.0
 
 SendToLeader = Callable[[Up], Awaitable[None]]
@@ -235,6 +240,8 @@ class StatusReporter:
 
     async def _report_volumes(self, send: SendToLeader) -> None:
         sent: object = None
+        listed: tuple[NodeVolume, ...] | None = None
+        inspector = AnonymousVolumeInspector(self._runtime, self._agent.list_slot_tasks)
         while True:
             cluster_id = self._agent.cluster_id
             assert cluster_id is not None
@@ -243,14 +250,30 @@ class StatusReporter:
                 volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
             except (Unavailable, DeadlineExceeded):
                 volumes = None
-            if volumes is not None and volumes != sent:
-                await send(VolumeReport(True, tuple(map(_to_node_volume, volumes))))
-                sent = volumes
-            try:
+            listed = listed if volumes is None else tuple(map(_to_node_volume, volumes))
+            if listed is not None:
+                dispensable = await inspector.list_dispensable(listed)
+                marked = (replace(v, is_dispensable=v.name in dispensable) for v in listed)
+                if (report := VolumeReport(True, tuple(marked))) != sent:
+                    await send(report)
+                    sent = report
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(VOLUME_REPORT_INTERVAL_S):
+                    await self._wait_for_volume_change(number, inspector)
+
+    async def _wait_for_volume_change(
+        self, number: int, inspector: AnonymousVolumeInspector
+    ) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(
+                    EMPTY_VOLUME_POLL_INTERVAL_S if inspector.empty else None
+                ):
                     await self._agent.volumes_changed.wait(number)
             except TimeoutError:
-                continue
+                if not await inspector.has_new_files():
+                    continue
+            return
 
 
 def to_pull_progress_message(

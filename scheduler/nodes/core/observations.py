@@ -61,6 +61,7 @@ from dray.scheduler.nodes.core.conditions import (
     find_mass_failure,
     node_condition,
 )
+from dray.scheduler.nodes.core.hosts import HostStatus, judge_host, list_probing_peers
 from dray.scheduler.nodes.core.traffic import TrafficAggregator
 from dray.scheduler.nodes.core.zones import ZoneMonitor
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
@@ -95,6 +96,9 @@ LOSSY_NETWORK_PERIOD_S: Final = (
     300.0  # after a false alarm, the network counts as lossy for this long
 )
 _LOST_STREAM_KINDS: Final = frozenset({StreamKind.LOST, StreamKind.REBOOTING, StreamKind.NONE})
+_CONDITIONS_WITHOUT_DAEMON: Final = frozenset(
+    {NodeCondition.AGENT_DOWN, NodeCondition.STALLED, NodeCondition.DOWN}
+)
 _NO_GOODBYE: Final = Goodbye(GoodbyeKind.RESTART)  # the same as no goodbye: only evidence counts
 _STREAM_KIND_AFTER_GOODBYE: Final = {
     GoodbyeKind.RESTART: StreamKind.LOST,
@@ -153,6 +157,8 @@ class _NodeState:
     has_lease_expired: bool = False
     is_catching_up: bool = False
     engine_down_since_unix_s: float = 0.0
+    host: HostStatus | None = None
+    host_silent_since_unix_s: float = 0.0
     cached_observation: NodeObservation | None = None
     """The cached result of `observation`; None: something has changed since."""
 
@@ -191,6 +197,13 @@ class _NodeState:
                     for volume in sorted(self.volumes.values(), key=lambda v: v.used_unix_s)
                     if (key := parse_anonymous_key(volume.key)) is not None
                 },
+                anonymous_data=frozenset(
+                    (SlotKey(volume.project, key.service, key.slot), key.container_path)
+                    for volume in self.volumes.values()
+                    if not volume.is_dispensable and (key := parse_anonymous_key(volume.key))
+                ),
+                is_host_up=self.host.is_up if self.host else None,
+                host_silent_since_unix_s=self.host_silent_since_unix_s,
             )
         return self.cached_observation
 
@@ -336,6 +349,7 @@ class Observations:
             node.since_unix_s = shift_time(node.since_unix_s, step_s)
             node.lease_expires_unix_s = shift_time(node.lease_expires_unix_s, step_s)
             node.engine_down_since_unix_s = shift_time(node.engine_down_since_unix_s, step_s)
+            node.host_silent_since_unix_s = shift_time(node.host_silent_since_unix_s, step_s)
             node.cached_observation = None
         for task_id, report in self._attempts.view().items():
             self._attempts.put(task_id, shift_times(report, step_s))
@@ -509,6 +523,30 @@ class Observations:
                 node.condition, node.since_unix_s, node.cached_observation = after, now_unix_s, None
         return tuple(changes)
 
+    def update_hosts(
+        self, registered: Collection[NodeId], now_s: float, now_unix_s: float
+    ) -> list[NodeId]:
+        """Judge the hosts of nodes without a daemon; return those that have just fallen silent."""
+        silenced: list[NodeId] = []
+        ring: list[NodeId] = []
+        for node_id in sorted(frozenset(registered) - self._stable_nodes - self._connected_nodes):
+            node = self._get_or_add_node(node_id)
+            # Peers do not probe a node that has left, so their findings are outdated.
+            is_probed = node.stream.kind is not StreamKind.LEFT
+            if node.condition not in _CONDITIONS_WITHOUT_DAEMON or not is_probed:
+                continue
+            ring = ring or sorted(self._connected_nodes)
+            peers, before = list_probing_peers(ring, node_id), node.host
+            findings = [f for f in self._current_findings(node_id) if f.evidence.reporter in peers]
+            host = node.host = judge_host(before, findings)
+            if host is not None and (before is None or before.is_up != host.is_up):
+                since_unix_s = now_unix_s - (now_s - host.since_s)
+                node.host_silent_since_unix_s = 0.0 if host.is_up else since_unix_s
+                node.cached_observation = None
+                if before is not None and before.is_up:
+                    silenced.append(node_id)
+        return silenced
+
     def take_expired_leases(
         self, registered: Collection[NodeId], now_s: float, now_unix_s: float
     ) -> list[NodeId]:
@@ -598,6 +636,7 @@ class Observations:
         self.zones.record_contact(node_id, now_s)
         node.stream, node.cached_observation = StreamStatus(StreamKind.UP, now_s), None
         node.lease_expires_unix_s, node.has_lease_expired = 0.0, False
+        node.host, node.host_silent_since_unix_s = None, 0.0
         self._connected_nodes.add(node_id)
 
     def _apply_attempts(self, node: _NodeState, message: AttemptReports, now_unix_s: float) -> bool:
@@ -884,11 +923,7 @@ class Observations:
 
 def _is_expected_to_respond(node: _NodeState) -> bool:
     """Return whether nothing is known about a node itself that would explain its silence."""
-    return node.goodbye is None and node.condition not in (
-        NodeCondition.DOWN,
-        NodeCondition.AGENT_DOWN,
-        NodeCondition.STALLED,
-    )
+    return node.goodbye is None and node.condition not in _CONDITIONS_WITHOUT_DAEMON
 
 
 def _needs_scheduling_round(last: AttemptReport | None, report: AttemptReport) -> bool:

@@ -382,7 +382,8 @@ class Sessions:
         if changes:
             effects.append(ConditionsChanged(changes))
         expired = self._observations.take_expired_leases(event.registered, now_s, event.now_unix_s)
-        effects += map(RoundNeeded, expired)
+        silenced = self._observations.update_hosts(event.registered, now_s, event.now_unix_s)
+        effects += map(RoundNeeded, (*expired, *silenced))
         return [*effects, *self._close_streams_of_departed_nodes()]
 
     def _removed_nodes(self, registered: frozenset[NodeId], now_s: float) -> frozenset[NodeId]:

@@ -8,9 +8,19 @@ from dray.cluster.replication import WitnessAddress, WriteLease
 from dray.names import NodeId
 
 __all__ = [
+    "AnonymousPath",
     "ReplicaPromotion",
     "VolumeReplication",
 ]
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class AnonymousPath:
+    """The path at which the containers of a service have an anonymous volume."""
+
+    project: str = ""
+    service: str = ""
+    path: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +53,9 @@ class VolumeReplication:
         problem: Why it is less protected than it should be; empty: it is not.
         addresses: Where the witnesses of `leases` were last seen.
         reverting_to: The snapshot that must replace its data before any task uses it; empty: none.
+        anonymous_paths: Where its services keep files in anonymous volumes, at most 16.
+        has_host_outlived_daemon: Its node's host has responded while the node was down, and the
+            node has not connected since.
     """
 
     is_pooled: bool = False
@@ -53,3 +66,5 @@ class VolumeReplication:
     problem: str = ""
     addresses: tuple[WitnessAddress, ...] = ()
     reverting_to: str = ""
+    anonymous_paths: tuple[AnonymousPath, ...] = ()
+    has_host_outlived_daemon: bool = False

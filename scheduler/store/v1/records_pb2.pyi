@@ -771,6 +771,8 @@ class VolumeReplication(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     REVERTING_TO_FIELD_NUMBER: _builtins.int
+    ANONYMOUS_PATHS_FIELD_NUMBER: _builtins.int
+    HAS_HOST_OUTLIVED_DAEMON_FIELD_NUMBER: _builtins.int
     is_pooled: _builtins.bool
     """The copy is in its node's storage pool."""
     is_held: _builtins.bool
@@ -779,6 +781,8 @@ class VolumeReplication(_message.Message):
     """Why it is less protected than it should be; empty: it is not."""
     reverting_to: _builtins.str
     """The snapshot that must replace its data before any task uses it; empty: none."""
+    has_host_outlived_daemon: _builtins.bool
+    """Its node's host has responded while the node was down, and the node has not connected since."""
     @_builtins.property
     def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The nodes that receive its snapshots."""
@@ -795,6 +799,10 @@ class VolumeReplication(_message.Message):
     def addresses(self) -> _containers.RepeatedCompositeFieldContainer[_replication_pb2.WitnessAddress]:
         """Where the witnesses of `leases` were last seen."""
 
+    @_builtins.property
+    def anonymous_paths(self) -> _containers.RepeatedCompositeFieldContainer[Global___AnonymousPath]:
+        """Where its services keep files in anonymous volumes, which have no replica; at most 16."""
+
     def __init__(
         self,
         *,
@@ -806,14 +814,46 @@ class VolumeReplication(_message.Message):
         problem: _builtins.str = ...,
         addresses: _abc.Iterable[_replication_pb2.WitnessAddress] | None = ...,
         reverting_to: _builtins.str = ...,
+        anonymous_paths: _abc.Iterable[Global___AnonymousPath] | None = ...,
+        has_host_outlived_daemon: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "problem", b"problem", "promotions", b"promotions", "reverting_to", b"reverting_to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "problem", b"problem", "promotions", b"promotions", "reverting_to", b"reverting_to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___VolumeReplication: _TypeAlias = VolumeReplication  # noqa: Y015
+
+@_typing.final
+class AnonymousPath(_message.Message):
+    """The place of an anonymous volume."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    service: _builtins.str
+    """Name of the service."""
+    path: _builtins.str
+    """The path in its containers."""
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        path: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "project", b"project", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___AnonymousPath: _TypeAlias = AnonymousPath  # noqa: Y015
 
 @_typing.final
 class VolumeCopy(_message.Message):

@@ -14,9 +14,13 @@ from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.volumes.core.groups import GroupVolume, ServiceImage, VolumeGroup
-from dray.scheduler.volumes.core.leases import is_armed
 from dray.scheduler.volumes.core.nodes import ClusterView
-from dray.scheduler.volumes.core.promotion import explain_immovable
+from dray.scheduler.volumes.core.promotion import (
+    explain_anonymous_data,
+    explain_blocked_failover,
+    explain_immovable,
+)
+from dray.scheduler.volumes.core.protection import explain_lost_quorum, explain_no_failover
 from dray.views import Replica, ReplicatedVolume
 
 __all__ = [
@@ -31,6 +35,8 @@ __all__ = [
 GRACE_S: Final = 30.0  # a restart of a daemon, or a new lease, takes less
 FAILURES_UNTIL_REPORTED: Final = 2
 _PROBLEM_CHARS_MAX: Final = 500
+_NO_FAILOVER: Final = "it would not fail over"
+_NO_IMAGE: Final = "its services may not start after a failover"
 
 
 @dataclass(slots=True)
@@ -109,18 +115,43 @@ def find_problem(
     view: ClusterView, group: VolumeGroup, health: GroupHealth, now_s: float
 ) -> str | None:
     """Return a group's most important problem; empty: it has none. None: too early to say."""
-    if health.operation_problem:
-        return health.operation_problem[:_PROBLEM_CHARS_MAX]
+    if problem := next(_list_problems(view, group, health, now_s), ""):
+        return problem[:_PROBLEM_CHARS_MAX]
     if not view.is_connected(group.node_id) or not group.replicated:
         return None
-    problems = (
-        *_list_replica_problems(view, group, health),
-        *_list_failover_problems(view, group, health, now_s),
-    )
-    if problems:
-        return problems[0][:_PROBLEM_CHARS_MAX]
     is_complete = len(health.synced) >= group.copies - 1 and health.unarmed_since_s is None
+    if is_complete and group.loss_max_s:
+        is_complete = not explain_no_failover(view, group, _measure_ages_s(health, now_s))
     return "" if is_complete else None
+
+
+def _list_problems(
+    view: ClusterView, group: VolumeGroup, health: GroupHealth, now_s: float
+) -> Iterator[str]:
+    is_waiting = view.is_lost(group.node_id) and group.loss_max_s and group.running_services
+    if is_waiting and (reason := explain_blocked_failover(view, group)):
+        yield f"it has not failed over: {reason}"
+    if health.operation_problem:
+        yield health.operation_problem
+    if not view.is_connected(group.node_id) or not group.replicated:
+        return
+    if reason := explain_anonymous_data(group, view):
+        yield f"{_NO_FAILOVER if group.loss_max_s else 'its replicas are incomplete'}: {reason}"
+    if group.loss_max_s:  # before the replicas' problems: `describe_volumes` reads this one
+        for node_id in filter(view.is_connected, group.holders):
+            if failure := health.image_checks.get(node_id, ImageCheck()).failure:
+                yield f"{_NO_IMAGE}: {view.name_of(node_id)} {failure}"
+    yield from _list_replica_problems(view, group, health)
+    if group.loss_max_s and (reason := _explain_lasting_obstacle(view, group, health, now_s)):
+        yield f"{_NO_FAILOVER}: {reason}"
+
+
+def _measure_ages_s(health: GroupHealth, now_s: float) -> dict[NodeId, float]:
+    return {
+        node_id: now_s - holder.taken_at_s
+        for node_id, holder in health.holders.items()
+        if holder.taken_at_s is not None
+    }
 
 
 def _list_replica_problems(
@@ -136,36 +167,38 @@ def _list_replica_problems(
             yield f"its replica could not be used: {reason}"
     others = [node for node in view.snapshot.nodes if node not in (group.node_id, *group.holders)]
     reasons = [view.explain_unsuitable(group, node) for node in others]
-    is_settled = view.seconds_in_condition(group.node_id) > GRACE_S or not others
+    is_settled = view.seconds_in_condition(group.node_id) > GRACE_S or all(
+        map(view.is_connected, others)
+    )
     if len(group.holders) < group.copies - 1 and all(reasons) and is_settled:
         cause = "; ".join(reasons[:3]) or "there is no other node"
         yield f"it has {len(group.holders) + 1} of {group.copies} copies: {cause}"
 
 
-def _list_failover_problems(
+def _explain_lasting_obstacle(
     view: ClusterView, group: VolumeGroup, health: GroupHealth, now_s: float
-) -> Iterator[str]:
-    if not group.loss_max_s:
-        return
-    prefix = "it would not fail over"
-    managers = {node_id for node_id, node in view.snapshot.nodes.items() if node.is_manager}
-    taken = [item.taken_at_s for item in health.holders.values() if item.taken_at_s is not None]
+) -> str:
+    """Return why a group would not fail over, unless a restart or a first round explains it."""
     if reason := explain_immovable(group):
-        yield f"{prefix}: {reason}"
-    elif managers == {group.node_id}:
-        yield f"{prefix}: {view.name_of(group.node_id)} is the only manager"
-    elif health.unarmed_since_s is not None and now_s - health.unarmed_since_s > GRACE_S:
-        cause = f"{view.name_of(group.node_id)} reaches no witness on UDP port {LEASE_PORT}"
-        yield f"{prefix}: {health.lease_error or cause}"
-    elif (
-        health.synced
-        and now_s - max(taken, default=now_s) + WRITE_LEASE_S > group.loss_max_s + GRACE_S
+        return reason
+    managers = (node_id for node_id, node in view.snapshot.nodes.items() if node.is_manager)
+    witnesses = (node for v in group.volumes for x in v.state.leases for node in x.witnesses)
+    if any(
+        not view.is_connected(node_id) and view.seconds_in_condition(node_id) <= GRACE_S
+        for node_id in (*managers, *witnesses, *group.holders)
     ):
-        yield f"{prefix}: sending a snapshot takes longer than volume_loss allows"
-    for node_id in group.holders:
-        check, name = health.image_checks.get(node_id, ImageCheck()), view.name_of(node_id)
-        if check.failures >= FAILURES_UNTIL_REPORTED:
-            yield f"its services may not start after a failover: {name} {check.failure}"
+        return ""
+    if reason := explain_lost_quorum(view, group.node_id):
+        return reason
+    if health.unarmed_since_s is not None:
+        cause = f"{view.name_of(group.node_id)} reaches no witness on UDP port {LEASE_PORT}"
+        return (health.lease_error or cause) if now_s - health.unarmed_since_s > GRACE_S else ""
+    ages_s = _measure_ages_s(health, now_s)
+    if not health.synced or not ages_s.keys() >= set(group.holders):
+        return ""
+    if min(ages_s.values()) + WRITE_LEASE_S > group.loss_max_s + GRACE_S:
+        return "sending a snapshot takes longer than volume_loss allows"
+    return explain_no_failover(view, group, dict.fromkeys(ages_s, -WRITE_LEASE_S))  # any age
 
 
 def describe_problem_change(volume: GroupVolume, problem: str) -> EventDraft | None:
@@ -184,11 +217,12 @@ def describe_volumes(
     view: ClusterView, group: VolumeGroup, ages_s: Mapping[NodeId, float], activity: str
 ) -> Iterator[ReplicatedVolume]:
     """Yield a group's volumes for users; `ages_s` has the ages of the known replicas."""
-    is_fenced = all(is_armed(volume.state.leases) for volume in group.volumes)
-    has_replica = any(
-        node_id in ages_s and ages_s[node_id] <= group.loss_max_s and view.is_connected(node_id)
-        for node_id in group.holders
-    )
+    obstacle = ""
+    if group.loss_max_s:
+        problem = group.volumes[0].state.problem
+        obstacle = explain_no_failover(view, group, ages_s) or (
+            problem.removeprefix(f"{_NO_IMAGE}: ") if problem.startswith(_NO_IMAGE) else ""
+        )
     for volume in group.volumes:
         yield ReplicatedVolume(
             volume.pin.project,
@@ -197,7 +231,8 @@ def describe_volumes(
             pinned_node_name(view.snapshot, volume.pin),
             volume.spec.copies,
             tuple(Replica(view.name_of(node), ages_s.get(node)) for node in volume.state.holders),
-            bool(group.loss_max_s) and is_fenced and has_replica,
+            bool(group.loss_max_s) and not obstacle,
             activity or ("waiting for its conversion" if volume.needs_conversion else ""),
             volume.state.problem,
+            obstacle[:_PROBLEM_CHARS_MAX],
         )

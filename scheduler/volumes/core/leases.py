@@ -31,6 +31,7 @@ from dray.names import NodeId
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.volumes.core.groups import VolumeGroup
 from dray.scheduler.volumes.core.nodes import ClusterView
+from dray.scheduler.volumes.core.promotion import explain_immovable
 
 __all__ = [
     "WitnessReports",
@@ -69,7 +70,7 @@ def choose_witnesses(
     """
     nodes = view.snapshot.nodes
     managers = {node_id for node_id, record in nodes.items() if record.is_manager}
-    if not group.loss_max_s or group.unreplicated_data or managers == {group.node_id}:
+    if not group.loss_max_s or explain_immovable(group) or managers == {group.node_id}:
         return ()
     leases = group.volumes[0].state.leases
     present = leases[-1].witnesses if leases else ()

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.cluster.replication import PoolSnapshot, ReplicaReport
-from dray.model import JOB_KINDS, EventKind, EventLevel, NodeCondition
+from dray.model import JOB_KINDS, EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile.data.copies import (
@@ -26,6 +26,7 @@ from dray.scheduler.volumes.core.groups import (
     list_group_tasks,
 )
 from dray.scheduler.volumes.core.nodes import ClusterView
+from dray.scheduler.volumes.core.remains import is_host_up, list_anonymous_paths
 from dray.scheduler.volumes.core.snapshots import find_replica
 from dray.units import format_duration
 
@@ -36,6 +37,8 @@ __all__ = [
     "describe_failover",
     "describe_kept",
     "describe_move",
+    "explain_anonymous_data",
+    "explain_blocked_failover",
     "explain_busy",
     "explain_excess_loss",
     "explain_immovable",
@@ -73,8 +76,40 @@ def format_seconds(duration_s: float) -> str:
 def explain_immovable(group: VolumeGroup) -> str:
     """Return why a group's services cannot run on any other node; empty: they can."""
     if not group.unreplicated_data:
-        return ""
+        return explain_anonymous_data(group)
     return f"its services also need {', '.join(group.unreplicated_data[:5])}, without a replica"
+
+
+def explain_anonymous_data(group: VolumeGroup, view: ClusterView | None = None) -> str:
+    """Return the anonymous volumes that would start empty on another node; empty: none."""
+    paths = list_anonymous_paths(group, view)
+    if not paths:
+        return ""
+    places = ", ".join(f"{item.path} of {item.project}/{item.service}" for item in paths[:3])
+    return (
+        f"the files in {places} are in an anonymous volume, which has no replica; copy them to a "
+        "replicated volume and mount it at exactly that path, or mount a tmpfs there if they may "
+        "be lost"
+    )
+
+
+def explain_blocked_failover(view: ClusterView, group: VolumeGroup) -> str:
+    """Return why no automatic failover is even tried for a lost node; empty: one may be."""
+    if reason := _explain_data_left_behind(view, group):
+        return reason
+    if not is_host_up(view, group):
+        return ""
+    # An expired lease proves nothing here: the process that enforces it may have died too.
+    name = view.name_of(group.node_id)
+    return (
+        f"{name} is still up without its dray daemon, and nothing proves that its services have "
+        f"stopped writing; start dray on {name} or switch it off, or stop its containers and run "
+        f"`dray volume recover {group.volumes[0].display_name}`"
+    )
+
+
+def _explain_data_left_behind(view: ClusterView, group: VolumeGroup) -> str:
+    return explain_immovable(group) if group.other_data else explain_anonymous_data(group, view)
 
 
 def explain_busy(view: ClusterView, group: VolumeGroup) -> str:
@@ -114,12 +149,12 @@ def is_copy_lost(view: ClusterView, group: VolumeGroup) -> bool:
 def is_failover_due(view: ClusterView, group: VolumeGroup) -> bool:
     """Return whether a running service waits for a lost node, beyond every failover delay."""
     running = group.running_services.values()
-    if not group.loss_max_s or not running:
+    if not group.loss_max_s or not running or not view.is_lost(group.node_id):
+        return False
+    if explain_blocked_failover(view, group):
         return False
     if group.node_id not in view.snapshot.nodes:
         return True
-    if view.condition_of(group.node_id) is not NodeCondition.DOWN:
-        return False
     is_zone_cut_off = bool(view.observed.nodes[group.node_id].cut_off_zone)
     delay_s = max(
         view.snapshot.cluster.choose_failover_delay_s(
@@ -145,11 +180,14 @@ def choose_takeover(
         node_ids: The nodes that were asked.
         reports: What they have. They were asked after `stopped_s` was measured, so that the time
             in between adds to the loss.
-        stopped_s: For how long nothing has written to the current copies; None: unknown.
+        stopped_s: For how long the leases have forbidden writes; None: they have not.
     """
+    if reason := _explain_data_left_behind(view, group):
+        return reason
     # A volume that is yet to be converted back still has its replicas.
-    if group.other_data or not all(volume.state.is_pooled for volume in group.volumes):
+    if not all(volume.state.is_pooled for volume in group.volumes):
         return explain_immovable(group) or "it has no replica"
+    stopped_s = _limit_stopped_s(view, group, stopped_s)
     takeovers, reasons = [], []
     for node_id, report in reports.items():
         replica = find_replica(group.volumes, report)
@@ -168,9 +206,22 @@ def choose_takeover(
     return "; ".join(reasons) or "it has no replica"
 
 
+def _limit_stopped_s(
+    view: ClusterView, group: VolumeGroup, stopped_s: float | None
+) -> float | None:
+    """Return for how long nothing has written: a host whose fence died wrote while it was up."""
+    if stopped_s is None or is_host_up(view, group):
+        return None
+    node = view.observed.nodes.get(group.node_id)
+    if node is None or not node.host_silent_since_unix_s:
+        return stopped_s
+    return min(stopped_s, view.now_unix_s - node.host_silent_since_unix_s)
+
+
 def explain_excess_loss(view: ClusterView, group: VolumeGroup, takeover: Takeover) -> str:
     """Return why a replica is too old for an automatic failover; empty: it is not."""
-    assert takeover.loss_max_s is not None
+    if takeover.loss_max_s is None:
+        return f"nothing proves that {view.name_of(group.node_id)} has stopped writing"
     if takeover.loss_max_s <= group.loss_max_s:
         return ""
     return (

@@ -55,6 +55,10 @@ class NodeObservation:
             use in Unix seconds; 0: no container with them has started yet.
         paths: How it reaches the other nodes; None: it has no mesh address.
         cut_off_zone: The zone that it was lost together with; empty: it was not.
+        anonymous_data: The slots and container paths of its anonymous volumes that may have data.
+        is_host_up: While its daemon is gone: whether its kernel responds to a peer, so that its
+            containers may run. None: no peer has probed it.
+        host_silent_since_unix_s: Since when that kernel has not responded; 0: it does, or unknown.
     """
 
     condition: NodeCondition
@@ -76,6 +80,9 @@ class NodeObservation:
     anonymous_volumes: Mapping[SlotKey, float] = field(default_factory=dict)
     paths: NodePaths | None = None
     cut_off_zone: str = ""
+    anonymous_data: frozenset[tuple[SlotKey, str]] = frozenset()
+    is_host_up: bool | None = None
+    host_silent_since_unix_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

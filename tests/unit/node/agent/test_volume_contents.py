@@ -1,0 +1,81 @@
+"""A node reports which anonymous volumes a service would not miss."""
+
+from __future__ import annotations
+
+import os
+from types import SimpleNamespace
+
+import pytest
+
+from dray.cluster.node_messages import NodeVolume
+from dray.errors import Unavailable
+from dray.model import AttemptState
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.session.volume_contents import (
+    ENTRIES_MAX,
+    AnonymousVolumeInspector,
+    has_files,
+)
+from dray.node.runtime.interface import MountedVolume
+from tests.builders import a_slot, task_id
+
+VOLUMES = (NodeVolume("shop", "db.1.abcdef@/data", "old"), NodeVolume("shop", "data", "named"))
+
+
+def build_inspector(directory, state=AttemptState.RUNNING, mounted="old"):
+    """Return an inspector of a node whose one task mounts a volume; None: its engine is away."""
+
+    async def find_volume_directory(_):
+        if directory is None:
+            raise Unavailable("the engine does not respond")
+        return str(directory)
+
+    async def inspect(*_, **__):
+        return SimpleNamespace(volumes=(MountedVolume(name=mounted, target="/data"),))
+
+    runtime = SimpleNamespace(find_volume_directory=find_volume_directory, inspect=inspect)
+    task = TaskState(task_id(1), a_slot(1, "db"), state=state, container_id="c")
+    return AnonymousVolumeInspector(runtime, lambda _: [task])
+
+
+def test_only_regular_files_are_data(tmp_path) -> None:
+    """Mount points and pipes are not, and links are not followed."""
+    (tmp_path / "a/b").mkdir(parents=True)
+    os.mkfifo(tmp_path / "pipe")
+    (tmp_path / "link").symlink_to("/etc")
+    assert not has_files(str(tmp_path))
+    (tmp_path / "a/b/table").touch()
+    assert has_files(str(tmp_path))
+
+
+def test_what_cannot_be_checked_is_data(tmp_path) -> None:
+    """A directory that cannot be read, or a tree that is too large."""
+    assert has_files(str(tmp_path / "missing"))
+    for number in range(ENTRIES_MAX + 1):
+        (tmp_path / str(number)).mkdir()
+    assert has_files(str(tmp_path))
+
+
+async def test_an_empty_volume_is_dispensable_until_it_gets_a_file(tmp_path) -> None:
+    """Then it is no longer polled."""
+    inspector = build_inspector(tmp_path)
+    assert await inspector.list_dispensable(VOLUMES) == {"old"}
+    assert not await inspector.has_new_files()
+    (tmp_path / "table").touch()
+    assert await inspector.has_new_files()
+    assert (await inspector.list_dispensable(VOLUMES), inspector.empty) == (set(), {})
+
+
+@pytest.mark.parametrize("directory", [None, ""])
+async def test_a_volume_without_a_known_directory_is_needed(directory) -> None:
+    """The engine is away, or another driver stores it."""
+    assert await build_inspector(directory).list_dispensable(VOLUMES) == set()
+
+
+@pytest.mark.parametrize(
+    ("state", "names"), [(AttemptState.RUNNING, {"old"}), (AttemptState.PENDING, set())]
+)
+async def test_a_volume_that_its_slot_runs_without_is_dispensable(tmp_path, state, names) -> None:
+    """The new image has no such VOLUME."""
+    (tmp_path / "table").touch()
+    assert await build_inspector(tmp_path, state, "new").list_dispensable(VOLUMES) == names
