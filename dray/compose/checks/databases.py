@@ -6,11 +6,12 @@ A writable volume alone does not tell: replicas of a web application share their
 from __future__ import annotations
 
 import posixpath
+import re
 from typing import Final
 
 from dray.model import ContainerSpec, Mount, MountKind
 
-__all__ = ["find_database_mounts", "has_database_files"]
+__all__ = ["find_database_mounts", "has_database_files", "identify_server", "locate_database"]
 
 _DATA_DIRECTORIES: Final = frozenset(
     {
@@ -37,6 +38,28 @@ _DATA_DIRECTORIES: Final = frozenset(
 _DATABASE_IMAGES: Final = frozenset({"mariadb", "mongo", "mysql", "postgis", "postgres"})
 # These are often caches: their data counts only if the file mounts it.
 _CACHE_IMAGES: Final = frozenset({"redis", "valkey"})
+_SERVER_IMAGES: Final = frozenset(
+    {
+        *_DATABASE_IMAGES,
+        *_CACHE_IMAGES,
+        *("clickhouse-server", "elasticsearch", "etcd", "mongodb", "opensearch", "percona"),
+        *("percona-server", "pgvector", "postgresql", "rabbitmq", "timescaledb"),
+    }
+)
+_SERVER_PROGRAMS: Final = frozenset(
+    {
+        *("clickhouse-server", "elasticsearch", "etcd", "mariadbd", "mariadbd-safe", "mongod"),
+        *("mysqld", "mysqld_safe", "opensearch", "postgres", "postmaster", "rabbitmq-server"),
+        *("redis-server", "sqlservr", "valkey-server"),
+    }
+)
+_NO_SERVER_OPTIONS: Final = frozenset({"--help", "--sentinel", "--version", "-V"})
+_COMMAND_SEPARATOR: Final = re.compile(r"[;&|\n]")
+# The words that may come before a command's program: shells, wrappers and variables.
+_LAUNCHER: Final = re.compile(
+    r"(?:(?:\S*/)?(?:(?:ba|a|da)?sh(?: -\w+)*|exec|env|tini|dumb-init|--|\S*entrypoint\S*"
+    r"|(?:gosu|su-exec) \S+) |\w+=\S* )*"
+)
 
 
 def has_database_files(container: ContainerSpec) -> bool:
@@ -55,6 +78,38 @@ def find_database_mounts(container: ContainerSpec) -> list[Mount]:
         mounts = [m for m in container.mounts if f"{moved}/".startswith(f"{m.target.rstrip('/')}/")]
     kinds = (MountKind.VOLUME, MountKind.BIND)
     return [m for m in mounts if m.kind in kinds and m.source and not m.read_only]
+
+
+def identify_server(container: ContainerSpec) -> str:
+    """Return a value that is equal for containers which must not share a data directory.
+
+    It is empty unless the container runs a database server: clients and backup tools mount the same
+    directories. An unknown image may be either, so it conflicts only with itself.
+    """
+    if not find_database_mounts(container):
+        return ""
+    words = (*(container.entrypoint or ()), *(container.command or ()))
+    for command in _COMMAND_SEPARATOR.split(" ".join(words)):
+        text = " ".join(command.split())
+        launcher = _LAUNCHER.match(f"{text} ")
+        program, *options = text[launcher.end() if launcher else 0 :].split(" ")
+        if posixpath.basename(program) in _SERVER_PROGRAMS:
+            return "database" if _NO_SERVER_OPTIONS.isdisjoint(options) else ""
+    # The images' entry points pass options on to their server.
+    is_default = not words or (words[0].startswith("-") and _NO_SERVER_OPTIONS.isdisjoint(words))
+    if not is_default:
+        return ""
+    name = _get_image_name(container)
+    return "database" if name in _SERVER_IMAGES else f"image {name}"
+
+
+def locate_database(container: ContainerSpec, mount: Mount) -> str:
+    """Return the directory in a volume where a server has its files, if its spec chooses one."""
+    subpath = mount.volume.subpath if mount.volume else ""
+    moved = next((v.value for v in container.environment if v.name == "PGDATA"), None) or ""
+    target = f"{mount.target.rstrip('/')}/"
+    inner = moved.removeprefix(target) if moved.startswith(target) else ""
+    return posixpath.normpath(posixpath.join(subpath, inner))
 
 
 def _get_image_name(container: ContainerSpec) -> str:

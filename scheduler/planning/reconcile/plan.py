@@ -16,7 +16,7 @@ Guarantees, whatever the input:
   first, and its task is forgotten after that.
 - Data pins (`volumes`): no service starts on another node with empty volumes unless it accepts
   that, and none runs on a stale copy (`stale_guard`). Services that share volumes get one node
-  (`colocation_groups`).
+  (`colocation_groups`). No task starts on data that its predecessor still writes (`succession`).
 - A scheduled job runs once for each scheduled time (`jobs`).
 """
 
@@ -38,6 +38,7 @@ from dray.scheduler.planning.reconcile.actions import (
 )
 from dray.scheduler.planning.reconcile.data.colocation_groups import ColocationGroups
 from dray.scheduler.planning.reconcile.data.stale_guard import StaleCopyGuard
+from dray.scheduler.planning.reconcile.data.succession import wait_for_predecessors
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -107,6 +108,7 @@ def reconcile(
         record, context.current_project = snapshot.services[key], key.project
         plan = _plan_service_or_job(context, key, record)
         guard.correct_plan(key, plan)
+        wait_for_predecessors(context, key, plan)
         if context.corrupt_records.assignment_revision_by_node:
             _skip_possibly_assigned_slots(context, key, plan)
         stops += plan.stop_actions

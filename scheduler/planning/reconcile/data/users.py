@@ -3,7 +3,7 @@
 Mounts are compared by Docker's name, so it does not matter which Compose key or project they use
 for it. A service counts with its newest revision, a task with its own.
 
-The indexes take linear time to build, and are kept for the last few snapshots.
+The indexes take linear time to build, and are kept while their part of the store is unchanged.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
-from typing import Final
+from typing import Final, TypeAlias
 
 from dray.model import (
     GLOBAL_KINDS,
@@ -23,6 +23,7 @@ from dray.model import (
     ServiceRecord,
     TaskAssignment,
     VolumeSpec,
+    is_everywhere,
 )
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
@@ -33,6 +34,7 @@ __all__ = [
     "DataMount",
     "find_owner_slots",
     "list_data_mounts",
+    "list_mounts",
     "list_services",
     "list_tasks",
     "strip_slot_suffix",
@@ -40,7 +42,8 @@ __all__ = [
 
 _SLOT_SUFFIX: Final = re.compile(r"//([0-9]+)$")
 _SLOT_DIGITS_MAX: Final = 6
-_INDEXES_MAX: Final = 4  # a write compares two snapshots, while the leader reads a third
+_MOUNT_INDEXES_MAX: Final = 3  # a write compares two snapshots, while the leader reads a third
+_VolumesByKey: TypeAlias = dict[str, VolumeSpec]
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +75,12 @@ class DataMount:
         is_per_node = scope is ValueScope.SLOT and spec.mode.kind in GLOBAL_KINDS
         return ValueScope.TASK if is_per_node else scope
 
+    @property
+    def is_written(self) -> bool:
+        """Whether the service may keep data there that a later task of some service will find."""
+        is_system_path = self.mount.kind is MountKind.BIND and is_everywhere(self.name)
+        return not (self.mount.read_only or is_system_path) and self.scope is not ValueScope.TASK
+
     def expand(self, slot: int) -> str:
         """Return the name that the tasks of a slot have for it, unless its scope is the task."""
         return volume_name_for_slot(self.name, self.service, self.record.spec, slot)
@@ -99,17 +108,17 @@ def list_data_mounts(snapshot: Snapshot, record: ServiceRecord) -> list[DataMoun
     mounts = [mount for mount in record.spec.task.container.mounts if mount.source]
     if not mounts:
         return []
-    project = snapshot.projects.get(record.project)
-    declared = project.spec.volumes if project else ()
+    current, earlier = _get_mount_index(snapshot).get_volumes(record.project)
     newest = snapshot.services.get(ServiceKey(record.project, record.spec.name))
-    if project and project.undo and (newest is None or newest.revision != record.revision):
-        declared += project.undo.parts.volumes
+    is_newest = newest is not None and newest.revision == record.revision
+    tables = (current,) if is_newest else (current, earlier)
     result = []
     for mount in mounts:
         if mount.kind is MountKind.BIND:
             result.append(DataMount(record, mount, mount.source))
         elif mount.kind is MountKind.VOLUME:
-            volumes = {volume.name: volume for volume in declared if volume.key == mount.source}
+            declared = (table[mount.source] for table in tables if mount.source in table)
+            volumes = {volume.name: volume for volume in declared}
             result += [DataMount(record, mount, *item) for item in volumes.items()] or [
                 DataMount(record, mount, f"{record.project}_{mount.source}")
             ]
@@ -121,9 +130,16 @@ def list_services(snapshot: Snapshot, key: VolumeKey) -> frozenset[ServiceKey]:
     name = strip_slot_suffix(key.volume)
     return frozenset(
         mount.service
-        for mount in _get_index(_Identity(snapshot)).newest.find(name)
+        for mount in _get_mount_index(snapshot).newest.find(name)
         if _is_same_data(snapshot, mount, key) and mount.is_named(name, _guess_slots(mount, name))
     )
+
+
+def list_mounts(snapshot: Snapshot, key: VolumeKey) -> list[DataMount]:
+    """Return the mounts of all kept revisions that may be a volume; `is_named` tells for a slot."""
+    index, name = _get_mount_index(snapshot), strip_slot_suffix(key.volume)
+    mounts = (*index.newest.find(name), *index.older.find(name))
+    return [mount for mount in mounts if _is_same_data(snapshot, mount, key)]
 
 
 def list_tasks(
@@ -134,20 +150,20 @@ def list_tasks(
     That includes stopping tasks, and those of services that were removed. A task whose revision is
     gone counts for every volume of its project, and for those that its service mounts now.
     """
-    index, name = _get_index(_Identity(snapshot)), strip_slot_suffix(key.volume)
+    name = strip_slot_suffix(key.volume)
     mounts: defaultdict[tuple[ServiceKey, int], list[DataMount]] = defaultdict(list)
-    for mount in (*index.newest.find(name), *index.older.find(name)):
-        if _is_same_data(snapshot, mount, key):
-            mounts[mount.service, mount.record.revision].append(mount)
+    for mount in list_mounts(snapshot, key):
+        mounts[mount.service, mount.record.revision].append(mount)
     services = {service for service, _ in mounts}
     projects = {key.project, *(service.project for service in services)}
     if node_id is None:
-        tasks = [item for project in sorted(projects) for item in index.tasks.get(project, ())]
+        by_project = _group_tasks(_Identity(snapshot, (snapshot.assignments,)))
+        tasks = [item for project in sorted(projects) for item in by_project.get(project, ())]
     else:
         assignment = snapshot.assignments.get(node_id)
         assigned = assignment.tasks if assignment else ()
         tasks = [(node_id, task) for task in assigned if task.slot.project in projects]
-    pin, owner = snapshot.volume_pins.get(key), index.find_directory_slot(key)
+    pin, owner = snapshot.volume_pins.get(key), _find_directory_slot(snapshot, key)
 
     def is_user(node: NodeId, task: TaskAssignment) -> bool:
         service, slot = task.slot.service_key, task.slot.slot
@@ -164,11 +180,10 @@ def list_tasks(
 
 def find_owner_slots(snapshot: Snapshot, key: VolumeKey) -> frozenset[int]:
     """Return the slots whose own data a volume is; empty: it is shared, or that is unknown."""
-    index = _get_index(_Identity(snapshot))
-    if owner := index.find_directory_slot(key):
+    if owner := _find_directory_slot(snapshot, key):
         return frozenset({owner})
     owners: set[int] = set()
-    for mount in index.newest.find(key.volume):
+    for mount in _get_mount_index(snapshot).newest.find(key.volume):
         slots = {n for n in _guess_slots(mount, key.volume) if mount.is_named(key.volume, (n,))}
         if slots and _is_same_data(snapshot, mount, key):
             if mount.scope is not ValueScope.SLOT:
@@ -215,11 +230,21 @@ class _MountsByName:
         return [*self._by_name.get(name, ()), *templated]
 
 
-class _Index:
-    """The look-up tables of one snapshot; each is built when it is first needed."""
+class _MountIndex:
+    """The mounts of services and of their older revisions; each is indexed when needed."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
+        self._volumes: dict[str, tuple[_VolumesByKey, _VolumesByKey]] = {}
+
+    def get_volumes(self, name: str) -> tuple[_VolumesByKey, _VolumesByKey]:
+        """Return a project's volumes, and the earlier form of those that its last apply changed."""
+        if name not in self._volumes:
+            project = self._snapshot.projects.get(name)
+            current = project.spec.volumes if project else ()
+            earlier = project.undo.parts.volumes if project and project.undo else ()
+            self._volumes[name] = ({v.key: v for v in current}, {v.key: v for v in earlier})
+        return self._volumes[name]
 
     @cached_property
     def newest(self) -> _MountsByName:
@@ -229,43 +254,54 @@ class _Index:
     def older(self) -> _MountsByName:
         return _MountsByName(self._snapshot, self._snapshot.revisions.values())
 
-    @cached_property
-    def tasks(self) -> dict[str, list[tuple[NodeId, TaskAssignment]]]:
-        by_project = defaultdict(list)
-        for node_id, assignment in self._snapshot.assignments.items():
-            for task in assignment.tasks:
-                by_project[task.slot.project].append((node_id, task))
-        return by_project
 
-    @cached_property
-    def _per_replica_paths(self) -> frozenset[VolumeKey]:
-        return frozenset(
-            VolumeKey(key.project, path)
-            for key in self._snapshot.volume_pins
-            if (path := strip_slot_suffix(key.volume)) != key.volume
-        )
-
-    def find_directory_slot(self, key: VolumeKey) -> int:
-        """Return the replica that has a directory to itself; 0: it is no such directory."""
-        if suffix := _SLOT_SUFFIX.search(key.volume):
-            return int(suffix[1])
-        # The first replica's directory has no suffix.
-        return int(key.volume.startswith("/") and key in self._per_replica_paths)
-
-
-@dataclass(frozen=True, slots=True, eq=False)
 class _Identity:
-    """A snapshot as a cache key: comparing its content would take longer than indexing it."""
+    """A cache key of the mappings that an index depends on; snapshots share unchanged ones."""
 
-    snapshot: Snapshot
+    def __init__(self, snapshot: Snapshot, parts: tuple[object, ...]) -> None:
+        self.snapshot = snapshot  # keeps the parts alive, so their ids stay unique
+        self._ids = tuple(map(id, parts))
 
     def __hash__(self) -> int:
-        return id(self.snapshot)
+        return hash(self._ids)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Identity) and other.snapshot is self.snapshot
+        return isinstance(other, _Identity) and other._ids == self._ids
 
 
-@lru_cache(maxsize=_INDEXES_MAX)
-def _get_index(identity: _Identity) -> _Index:
-    return _Index(identity.snapshot)
+def _get_mount_index(snapshot: Snapshot) -> _MountIndex:
+    parts = (snapshot.services, snapshot.revisions, snapshot.projects)
+    return _index_mounts(_Identity(snapshot, parts))
+
+
+@lru_cache(maxsize=_MOUNT_INDEXES_MAX)
+def _index_mounts(identity: _Identity) -> _MountIndex:
+    return _MountIndex(identity.snapshot)
+
+
+@lru_cache(maxsize=1)
+def _group_tasks(identity: _Identity) -> dict[str, list[tuple[NodeId, TaskAssignment]]]:
+    by_project = defaultdict(list)
+    for node_id, assignment in identity.snapshot.assignments.items():
+        for task in assignment.tasks:
+            by_project[task.slot.project].append((node_id, task))
+    return by_project
+
+
+@lru_cache(maxsize=1)
+def _list_per_replica_paths(identity: _Identity) -> frozenset[VolumeKey]:
+    return frozenset(
+        VolumeKey(key.project, path)
+        for key in identity.snapshot.volume_pins
+        if (path := strip_slot_suffix(key.volume)) != key.volume
+    )
+
+
+def _find_directory_slot(snapshot: Snapshot, key: VolumeKey) -> int:
+    """Return the replica that has a directory to itself; 0: it is no such directory."""
+    if not key.volume.startswith("/"):
+        return 0
+    if suffix := _SLOT_SUFFIX.search(key.volume):
+        return int(suffix[1])
+    # The first replica's directory has no suffix.
+    return int(key in _list_per_replica_paths(_Identity(snapshot, (snapshot.volume_pins,))))

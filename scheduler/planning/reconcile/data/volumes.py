@@ -36,7 +36,7 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
-from dray.scheduler.planning.placement.constraints.eligibility import is_eligible
+from dray.scheduler.planning.placement.constraints.eligibility import is_eligible, may_be_eligible
 from dray.scheduler.planning.reconcile.actions import StatusNote, StoreVerdict, VerdictChange
 from dray.scheduler.planning.reconcile.data.copies import (
     RECOVER_COMMAND,
@@ -462,9 +462,10 @@ def _node_for_new_data(
 def external_volume_pins(
     context: PlanningContext, service: ServiceKey, spec: ServiceSpec
 ) -> list[VolumePin]:
-    """Return the pins of a service's external volumes that other projects have created.
+    """Return the pins of a service's volumes that other projects have created.
 
-    A volume that exists on several nodes does not pin.
+    These are external, or left behind by a removed project under the same `name:`. A volume that
+    exists on several nodes does not pin.
     """
     record = context.snapshot.projects.get(service.project)
     external = (
@@ -476,13 +477,29 @@ def external_volume_pins(
     names = {
         external[m.source] for m in mounts if m.kind is MountKind.VOLUME and m.source in external
     }
-    if not names:
+    keys = pinning_volume_keys(context, service, spec)
+    is_new = not any(key in context.snapshot.volume_pins for key in keys)
+    own_prefixes = ("/", f"{service.project}_")
+    inherited = {key.volume for key in keys if is_new and not key.volume.startswith(own_prefixes)}
+    if not names and not inherited:
         return []
     by_volume: dict[str, dict[NodeId, VolumePin]] = {}
     for pin in context.snapshot.volume_pins.values():
-        if pin.volume in names:
+        if pin.volume in names or (pin.volume in inherited and _is_left_for(context, pin, spec)):
             by_volume.setdefault(pin.volume, {})[pin.node_id] = pin
     return [pin for _, pins in sorted(by_volume.items()) if len(pins) == 1 for pin in pins.values()]
+
+
+def _is_left_for(context: PlanningContext, pin: VolumePin, spec: ServiceSpec) -> bool:
+    """Return whether a removed project has left data where a service can run, as after a rename."""
+    owner = context.snapshot.projects.get(pin.project)
+    is_left = owner is None or (owner.is_removing and not owner.remove_volumes)
+    has_data = pin.is_made and not pin.is_removed
+    node = context.snapshot.nodes.get(pin.node_id)
+    is_suitable = node is not None and may_be_eligible(spec, node)
+    return (
+        is_left and has_data and is_suitable and not is_node_down_or_removed(context, pin.node_id)
+    )
 
 
 def is_local_volume(volume: VolumeSpec) -> bool:

@@ -1,0 +1,146 @@
+"""A task does not start on a volume while a task that it succeeds still writes there."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import NodeCondition, ServiceKey, UpdateOrder
+from dray.scheduler.api.writes.core import projects
+from dray.scheduler.planning.reconcile import (
+    CreateTask,
+    MoveTask,
+    NodeObservation,
+    ObservedState,
+    reconcile,
+)
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from tests.builders import CountingIds, a_node, a_slot, a_snapshot, a_task, an_info, node_id
+from tests.unit.dray.compose.test_export import load_project
+from tests.unit.scheduler.api.test_ownership import call_as
+
+DATA = 'image: app, volumes: ["data:/data"]'
+POSTGRES = 'image: postgres, volumes: ["data:/var/lib/postgresql/data"]'
+START_FIRST = "deploy: {update_config: {order: start-first}}"
+PIN = VolumePin("shop", "pg", node_id(2), is_made=True)
+
+
+def deploy(*releases, volume="{name: pg}", project="shop", snapshot=None):
+    """Return the store after applying each mapping of services with `--remove-orphans`."""
+    snapshot = snapshot or a_snapshot(nodes=[a_node(1), a_node(2)])
+    for services in releases:
+        lines = "".join(f"  {name}: {{{text}}}\n" for name, text in services.items())
+        spec = load_project(f"services:\n{lines}volumes: {{data: {volume}}}")
+        request = projects.ApplyRequest(replace(spec, name=project), remove_absent_services=True)
+        snapshot = projects.apply_project(snapshot, request, call_as("")).snapshot_after
+    return snapshot
+
+
+def plan(snapshot, *tasks, pin=PIN, condition=NodeCondition.READY):
+    """Return the plan while these tasks are assigned to n2, which has the volume."""
+    snapshot = replace(
+        snapshot,
+        assignments=a_snapshot((), {2: tasks}).assignments,
+        volume_pins={VolumeKey(pin.project, pin.volume): pin} if pin else {},
+    )
+    nodes = {
+        node_id(1): NodeObservation(NodeCondition.READY, 0.0, an_info(1)),
+        node_id(2): NodeObservation(condition, 0.0, an_info(2)),
+    }
+    return reconcile(snapshot, ObservedState(nodes), 1_000.0, CountingIds())
+
+
+def list_started(planned):
+    """Return the services that get a new task at once."""
+    return [
+        action.slot.service
+        for action in planned.actions
+        if isinstance(action, CreateTask)
+        or (isinstance(action, MoveTask) and action.order is UpdateOrder.START_FIRST)
+    ]
+
+
+def task_of(service, number=1, **options):
+    """Return the task in a service's first slot."""
+    return a_task(number, a_slot(1, service), **options)
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+@pytest.mark.parametrize(
+    "rest",
+    [{}, {"old": f"{DATA}, deploy: {{replicas: 0}}"}, {"old": "image: app"}],
+    ids=["removed", "stopped", "without the volume"],
+)
+def test_a_successor_waits_and_says_for_what(rest, is_stopping):
+    """It starts as soon as the old task is gone."""
+    snapshot = deploy({"old": DATA}, {"new": DATA, **rest})
+    waiting = plan(snapshot, task_of("old", stop=is_stopping))
+    assert "new" not in list_started(waiting)
+    (note,) = (note.message for note in waiting.notes if note.subject == "shop/new")
+    assert note == "waits until shop/old.1 has stopped on n2: it still writes to volume pg"
+    assert "new" in list_started(plan(snapshot))
+
+
+def test_a_renamed_project_waits_and_then_starts_where_the_data_is():
+    """No report of its own tasks would wake it, so it polls."""
+    removed = projects.remove_project(
+        deploy({"db": DATA}), "shop", call_as(""), remove_volumes=False
+    )
+    snapshot = deploy({"db": DATA}, project="store", snapshot=removed.snapshot_after)
+    waiting = plan(snapshot, task_of("db", stop=True))
+    assert not list_started(waiting)
+    assert "store" in waiting.projects_with_wakeup
+    (action,) = plan(snapshot).actions
+    assert (action.pinned_to, action.pins) == (node_id(2), (VolumeKey("store", "pg"),))
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ({"a": DATA}, {"a": DATA, "b": DATA}),
+        ({"a": DATA}, {"b": DATA.replace("/data", "/data:ro")}),
+        ({"a": DATA.replace("/data", "/data:ro")}, {"b": DATA}),
+        ({"a": DATA}, {"a": "image: app, depends_on: [b]", "b": DATA}),
+        ({"a": POSTGRES}, {"a": POSTGRES, "b": f"{POSTGRES}, command: pg_dump"}),
+    ],
+    ids=["shared", "reader", "after a reader", "a dependency", "a client"],
+)
+def test_a_service_that_succeeds_no_writer_starts_at_once(old, new):
+    """Nor does it wait for a service whose update waits for it."""
+    assert "b" in list_started(plan(deploy(old, new), task_of("a")))
+
+
+def test_a_start_first_update_shares_its_volume():
+    """Also while a service that it has shared the volume with is removed."""
+    web = f"{DATA}, {START_FIRST}"
+    snapshot = deploy({"web": web, "worker": DATA}, {"web": web.replace("app", "app:2")})
+    assert list_started(plan(snapshot, task_of("web"), task_of("worker", 2))) == ["web"]
+
+
+def test_a_database_that_is_started_again_waits_for_its_own_last_task():
+    """Even if its file asks for start-first."""
+    snapshot = deploy({"db": f"{POSTGRES}, {START_FIRST}"})
+    assert not list_started(plan(snapshot, task_of("db", stop=True)))
+
+
+@pytest.mark.parametrize(("service", "started"), [(POSTGRES, []), (DATA, ["db"])])
+def test_a_database_on_a_network_volume_leaves_a_node_stop_first(service, started):
+    """Other services move start-first."""
+    nfs = "{name: pg, driver_opts: {type: nfs, device: ':/pg', o: addr=files}}"
+    snapshot = deploy({"db": service}, volume=nfs)
+    planned = plan(snapshot, task_of("db"), pin=None, condition=NodeCondition.ISOLATED)
+    assert [type(action) for action in planned.actions] == [MoveTask]
+    assert list_started(planned) == started
+
+
+def test_autoscaling_adds_no_server_to_a_project_that_was_accepted_earlier():
+    """The first one keeps running."""
+    scaled = f"{DATA}, x-dray: {{autoscale: {{min: 2, max: 3, cpu_percent: 50}}}}"
+    snapshot, key = deploy({"db": scaled}), ServiceKey("shop", "db")
+    record, server = snapshot.services[key], deploy({"db": POSTGRES}).services[key].spec.task
+    services = {key: replace(record, spec=replace(record.spec, task=server))}
+    planned = plan(replace(snapshot, services=services), task_of("db"))
+    assert not planned.actions
+    assert "autoscaling adds no second database server" in planned.notes[-1].message
