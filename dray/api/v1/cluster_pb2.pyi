@@ -1084,6 +1084,7 @@ class ApplyProjectRequest(_message.Message):
     RELABELED_CONFIGS_FIELD_NUMBER: _builtins.int
     RELABELED_SECRETS_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
+    ORPHANS_FIELD_NUMBER: _builtins.int
     remove_absent_services: _builtins.bool
     """Remove services of the project that `project` does not have. Else they stay, and a warning
     names them.
@@ -1137,6 +1138,13 @@ class ApplyProjectRequest(_message.Message):
         stored one stays. An older scheduler ignores it.
         """
 
+    @_builtins.property
+    def orphans(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Deployed services that the files no longer have; `project` alone does not tell, since it may be
+        a selection. No other service may take over their volumes while they run. An older scheduler
+        ignores it.
+        """
+
     def __init__(
         self,
         *,
@@ -1151,10 +1159,11 @@ class ApplyProjectRequest(_message.Message):
         relabeled_configs: _abc.Iterable[_spec_pb2.ConfigSpec] | None = ...,
         relabeled_secrets: _abc.Iterable[_spec_pb2.SecretSpec] | None = ...,
         source: _spec_pb2.ProjectSource | None = ...,
+        orphans: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "source", b"source", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "source", b"source", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["force_replace", b"force_replace", "header", b"header", "is_partial", b"is_partial", "orphans", b"orphans", "project", b"project", "registry_credentials", b"registry_credentials", "relabeled_configs", b"relabeled_configs", "relabeled_secrets", b"relabeled_secrets", "remove_absent_services", b"remove_absent_services", "removed", b"removed", "source", b"source", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
