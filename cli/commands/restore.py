@@ -155,24 +155,28 @@ def _fetch_backup(args: argparse.Namespace, context: Context, directory: Path) -
 
 
 def _choose_snapshot(snapshots: Sequence[Snapshot], moment: float | str, url: str) -> Snapshot:
+    from dray.cluster.backup_instances import read_instance_id
+    from dray.cluster.backup_tags import parse_tags
     from dray.errors import NotFound
     from dray.restic.selection import select_snapshot
 
     if not snapshots:
         raise NotFound(f"{url} has no backup of a cluster", hint="check the URL")
-    snapshots_by_cluster: dict[str, list[Snapshot]] = {}
+    snapshots_by_maker: dict[str, list[Snapshot]] = {}
     for snapshot in snapshots:
-        tag = next((tag for tag in snapshot.tags if tag.startswith("cluster=")), "cluster=unknown")
-        snapshots_by_cluster.setdefault(tag.removeprefix("cluster="), []).append(snapshot)
-    if len(snapshots_by_cluster) > 1 and not isinstance(moment, str):
+        tags = parse_tags(snapshot.tags)
+        maker = tags.get("cluster", "unknown") + _describe_instance(read_instance_id(tags))
+        snapshots_by_maker.setdefault(maker, []).append(snapshot)
+    # Only the user knows whether a restore was a rehearsal or a recovery.
+    if len(snapshots_by_maker) > 1 and not isinstance(moment, str):
         listing = "".join(
-            f"\n  cluster {cluster}: {_describe_snapshot(snapshot)}"
-            for cluster, group in snapshots_by_cluster.items()
+            f"\n  cluster {maker}: {_describe_snapshot(snapshot)}"
+            for maker, group in snapshots_by_maker.items()
             for snapshot in group[-_LISTED_BACKUPS_MAX:]
         )
         raise UsageError(
-            f"{url} has backups of {len(snapshots_by_cluster)} clusters; the newest are:{listing}",
-            hint="choose one with --at ID",
+            f"{url} has backups of {len(snapshots_by_maker)} clusters; the newest are:{listing}",
+            hint="choose the newest one of the cluster that was in production, with --at ID",
         )
     if (chosen := select_snapshot(snapshots, moment)) is None:
         raise NotFound(
@@ -181,6 +185,14 @@ def _choose_snapshot(snapshots: Sequence[Snapshot], moment: float | str, url: st
             f"the newest {_describe_snapshot(snapshots[-1])}",
         )
     return chosen
+
+
+def _describe_instance(instance_id: str) -> str:
+    if instance_id == "1":
+        return ""
+    if instance_id.isdecimal():
+        return f" (generation {instance_id}, after a restore or quorum recovery)"
+    return f" ({instance_id})"
 
 
 def _describe_snapshot(snapshot: Snapshot) -> str:

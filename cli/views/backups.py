@@ -45,8 +45,10 @@ def format_backup(backup: Backup) -> str:
     """Return a backup's id, time and size."""
     size = "" if backup.size_bytes is None else f", {format_size(backup.size_bytes)}"
     other = ", made by another cluster" if backup.is_of_other_cluster else ""
+    suspect = ", suspiciously small" if backup.is_suspect else ""
+    warning = f"; WARNING: {backup.warning}" if backup.warning else ""
     when = format_timestamp(backup.unix_s)
-    return f"backup {backup.backup_id[:SHORT_ID_LENGTH]} ({when}{size}{other})"
+    return f"backup {backup.backup_id[:SHORT_ID_LENGTH]} ({when}{size}{suspect}{other}{warning})"
 
 
 def format_saved(saved: SavedBackup) -> str:
@@ -65,6 +67,8 @@ def _format_history(history: RunHistory, now_s: float) -> str:
 def format_protection(volume: ProtectedVolume, now_s: float) -> str:
     """Return the cell of `volume ls`: "offsite, 3h ago, verified 2d ago"."""
     parts = [volume.target, _format_history(volume.backups, now_s)]
+    if volume.is_suspect:
+        parts.append("SUSPICIOUSLY SMALL")
     if volume.verifications.problem:
         parts.append("verification FAILED")
     elif volume.verifications.succeeded_unix_s:
@@ -101,6 +105,7 @@ def protection_to_json(volume: ProtectedVolume) -> dict[str, object]:
         "schedule": volume.schedule,
         **_history_to_json(volume.backups),
         "warning": volume.warning,
+        "is_suspect": volume.is_suspect,
         "verification": _history_to_json(volume.verifications),
         "running": format_progress(volume.running) if volume.running else "",
     }
@@ -194,6 +199,7 @@ class BackupsView:
                 "target": backup.target,
                 "is_before_restore": backup.is_before_restore,
                 "is_of_other_cluster": backup.is_of_other_cluster,
+                "is_suspect": backup.is_suspect,
             }
             for backup in self.backups
         ]
@@ -202,6 +208,7 @@ class BackupsView:
 def _describe_origin(backup: Backup) -> str:
     notes = (
         "replaced by a restore" if backup.is_before_restore else "",
+        "suspiciously small" if backup.is_suspect else "",
         "of another cluster" if backup.is_of_other_cluster else "",
     )
     return ", ".join(filter(None, notes))

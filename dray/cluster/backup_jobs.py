@@ -106,6 +106,9 @@ class VolumeBackupJob:
         before: Run first; a failure ends the job.
         after: Run once the files have been read, also after a failure.
         is_unused: Fail if a container uses a source, and skip those that are missing or empty.
+        instance_ids: Compare each source's size with its backups by these instances of the
+            cluster; empty: do not.
+        accepts_size: The present sizes are right, however small.
     """
 
     project: str
@@ -114,6 +117,8 @@ class VolumeBackupJob:
     before: tuple[BackupHook, ...] = ()
     after: tuple[BackupHook, ...] = ()
     is_unused: bool = False
+    instance_ids: tuple[str, ...] = ()
+    accepts_size: bool = False
 
 
 @dataclass(frozen=True, slots=True)

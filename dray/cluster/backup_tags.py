@@ -3,13 +3,21 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 from urllib.parse import quote, unquote
 
-__all__ = ["DRAY_TAG", "SnapshotKind", "format_size_tag", "format_tags", "parse_tags"]
+__all__ = [
+    "DRAY_TAG",
+    "SnapshotKind",
+    "format_size_tag",
+    "format_tags",
+    "parse_number",
+    "parse_tags",
+]
 
 DRAY_TAG: Final = "dray"
+_DIGITS_MAX: Final = 18
 
 
 class SnapshotKind(enum.StrEnum):
@@ -34,3 +42,9 @@ def format_size_tag(size_bytes: int) -> str:
 def parse_tags(tags: Iterable[str]) -> dict[str, str]:
     """Return the values of tags by name."""
     return {name: unquote(value) for name, _, value in (tag.partition("=") for tag in tags)}
+
+
+def parse_number(tags: Mapping[str, str], name: str) -> int | None:
+    """Return a tag's value as a number; None: it is missing, or is none."""
+    text = tags.get(name, "")
+    return int(text) if text.isdecimal() and len(text) <= _DIGITS_MAX else None

@@ -70,6 +70,8 @@ class ClusterRecord:
         protected_labels: Label keys that nodes cannot give themselves, with `*` for any text.
         encryption: Of container traffic between nodes; None: it was never switched on.
         zone_failover_delay_s: The failover delay of a zone that is cut off; None: the default.
+        instance_ids: The instances that it was restored from, and last its own. Empty: each
+            generation is one.
     """
 
     cluster_id: ClusterId
@@ -85,6 +87,7 @@ class ClusterRecord:
     protected_labels: tuple[str, ...] = ()
     encryption: NetworkEncryption | None = None
     zone_failover_delay_s: float | None = None
+    instance_ids: tuple[str, ...] = ()
 
     def choose_failover_delay_s(
         self, service_delay_s: float | None, *, is_zone_cut_off: bool

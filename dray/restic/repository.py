@@ -136,6 +136,12 @@ class Repository:
         complete, _ = _split_incomplete(await self._read_snapshots(*filters))
         return [_drop_run_tag(snapshot) for snapshot in complete]
 
+    async def measure(self, snapshot_id: str) -> int:
+        """Return the size of a snapshot's files in bytes. Takes no lock."""
+        _check_snapshot_ids([snapshot_id])
+        statistics, _ = await self._runner.read_json("stats", snapshot_id)
+        return int(statistics["total_size"])
+
     async def restore(self, snapshot_id: str, parent: str, *, on_progress: Progress) -> str:
         """Restore and verify a snapshot in an empty directory. Takes no lock.
 

@@ -136,6 +136,7 @@ class ProtectedVolume:
         verifications: The verifications of its backups.
         warning: Why its backups protect less than they seem to; empty: they do not.
         running: The operation that runs on it. None: none, or there is no leader.
+        is_suspect: Its newest backup is empty or much smaller than the earlier ones.
     """
 
     project: str
@@ -148,6 +149,7 @@ class ProtectedVolume:
     verifications: RunHistory = RunHistory()
     warning: str = ""
     running: TransferProgress | None = None
+    is_suspect: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,7 +164,9 @@ class Backup:
         node: The node that it was taken on.
         size_bytes: Size of its files. None: not known.
         is_before_restore: It has the data that a restore replaced, and is selected only by its id.
-        is_of_other_cluster: Another cluster made it.
+        is_of_other_cluster: Another cluster made it, or a restored copy of this one.
+        is_suspect: It is empty or much smaller than the backups before it.
+        warning: If it was selected by time: which newer backups were skipped, and why.
     """
 
     backup_id: str
@@ -173,6 +177,8 @@ class Backup:
     size_bytes: int | None = None
     is_before_restore: bool = False
     is_of_other_cluster: bool = False
+    is_suspect: bool = False
+    warning: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ between etcd's releases.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import secrets
@@ -18,6 +19,7 @@ from typing import Final
 
 import yaml
 
+from dray.addresses import parse_service_urls
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.host.layout import HostLayout
 from dray.host.store.database import database_file, detach_from_cluster
@@ -43,7 +45,13 @@ def read_highest_generation(layout: HostLayout) -> int:
 
 
 def create_etcd_from_database(
-    database: Path, layout: HostLayout, name: str, address: str, above: int
+    database: Path,
+    layout: HostLayout,
+    name: str,
+    address: str,
+    above: int,
+    *,
+    is_new_instance: bool,
 ) -> int:
     """Create the data of a new single-member etcd cluster; return dray's new generation in it.
 
@@ -56,6 +64,7 @@ def create_etcd_from_database(
         name: The etcd member's name.
         address: Its advertised IP address.
         above: The result of `read_highest_generation`, which the new generation exceeds.
+        is_new_instance: The database is from a backup, so its cluster may still run elsewhere.
 
     Raises:
         FailedPrecondition: The database is damaged or holds no cluster, or etcd does not start.
@@ -66,30 +75,32 @@ def create_etcd_from_database(
         directory.mkdir(mode=0o700)
     database.rename(target)
     detach_from_cluster(layout.etcd_data_directory)
-    generation = _increment_generation(layout, name, address, above)
+    generation = _increment_generation(layout, name, address, above, is_new_instance)
     if not any(target.parent.glob("*.snap")):
         raise FailedPrecondition("etcd did not write a Raft snapshot of the restored data")
     return generation
 
 
-def _increment_generation(layout: HostLayout, name: str, address: str, above: int) -> int:
-    from dray.scheduler import init
+def _increment_generation(
+    layout: HostLayout, name: str, address: str, above: int, is_new_instance: bool
+) -> int:
+    from dray.host.store.instance import record_instance
+    from dray.scheduler.init import increment_generation
+    from dray.scheduler.store.etcd import EtcdStore
 
-    files = layout.etcd_tls_files
+    async def update(url: str) -> int:
+        store = EtcdStore([parse_service_urls(url)[0].address], layout.etcd_tls_files.read())
+        try:
+            await record_instance(store, is_new=is_new_instance)
+            return (await increment_generation(store, above)).generation
+        finally:
+            await store.close()
+
     with _run_temporary_etcd(layout, name, address) as (url, process, log):
         deadline_s = time.monotonic() + START_TIMEOUT_S
         while True:
             try:
-                cluster = init.run_init(
-                    urls=url,
-                    files=(str(files.cert), str(files.key), str(files.ca)),
-                    login=("", ""),
-                    insecure=False,
-                    ranges=(None, None, None),
-                    is_restored=True,
-                    above=above,
-                )
-                return int(cluster.generation)
+                return asyncio.run(update(url))
             except (Unavailable, DeadlineExceeded) as error:
                 if process.poll() is not None or time.monotonic() > deadline_s:
                     log_lines = log.read_text(errors="replace").splitlines()

@@ -98,7 +98,7 @@ def restore_backup(
         issue_etcd_certificate(staging, read_etcd_ca(staging), address, now_unix_s)
         record_etcd_minor(staging, choose_etcd_minor(read_cluster_version(snapshot)))
         generation = create_etcd_from_database(
-            snapshot, staging, name, address, read_highest_generation(layout)
+            snapshot, staging, name, address, read_highest_generation(layout), is_new_instance=True
         )
         has_old = manager_directory.exists()
         if has_old:

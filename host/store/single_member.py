@@ -41,7 +41,7 @@ def rebuild_as_single_member(layout: HostLayout, name: str, address: str) -> int
         database = staging.manager_directory / "copy.db"
         shutil.copy2(database_file(layout.etcd_data_directory), database)
         generation = create_etcd_from_database(
-            database, staging, name, address, read_highest_generation(layout)
+            database, staging, name, address, read_highest_generation(layout), is_new_instance=False
         )
         move_etcd_data_aside(layout, "readdress")
         staging.etcd_data_directory.rename(layout.etcd_data_directory)

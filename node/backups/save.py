@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from dray.cluster.backup_jobs import (
@@ -16,10 +17,12 @@ from dray.cluster.backup_jobs import (
     StoredSnapshot,
     VolumeBackupJob,
 )
-from dray.cluster.backup_tags import format_size_tag
+from dray.cluster.backup_sizes import describe_shrinkage
+from dray.cluster.backup_tags import format_size_tag, format_tags, parse_tags
 from dray.errors import DrayError, FailedPrecondition, NotFound
 from dray.node.agent.tasks.hooks import execute_hook
 from dray.node.backups.context import JobContext
+from dray.node.backups.sizes import find_expected_bytes, measure_directory
 from dray.node.volumes.capture import CaptureSource, capture_directories
 from dray.node.volumes.pool.backups import find_pool, locate_disk, locate_scratch, open_snapshot
 
@@ -43,7 +46,7 @@ async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
         if not directories:
             return
         # A target that cannot be reached is no reason to run hooks or to pause a container.
-        await context.repository.list_snapshots(next(iter(directories)).tags)
+        directories = await _tag_expected_sizes(context, job, directories)
         if not job.pause_s:
             async with _run_hooks_around(context, job):
                 now_s = context.clock.unix_s()
@@ -79,6 +82,22 @@ async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
             )
 
 
+async def _tag_expected_sizes(
+    context: JobContext, job: VolumeBackupJob, directories: Mapping[BackupSource, str]
+) -> dict[BackupSource, str]:
+    """Read the repository, and give each source the tag with the size of its earlier backups."""
+    repository = context.repository
+    snapshots = await repository.list_snapshots(format_tags(project=job.project))
+    if not job.instance_ids:
+        return dict(directories)
+    tagged = {}
+    for source, directory in directories.items():
+        earlier = () if job.accepts_size else snapshots
+        size_bytes = await find_expected_bytes(repository, earlier, source, job.instance_ids)
+        tagged[replace(source, tags=(*source.tags, f"expected={size_bytes}"))] = directory
+    return tagged
+
+
 async def _locate_source(context: JobContext, job: VolumeBackupJob, source: BackupSource) -> str:
     """Return a source's directory; empty: there is nothing to save before a restore."""
     try:
@@ -111,7 +130,10 @@ async def _upload(
     size_bytes: int | None = None,
 ) -> None:
     """Store the copy of a directory, or the directory itself, and report the snapshot."""
-    tags = source.tags if size_bytes is None else (*source.tags, format_size_tag(size_bytes))
+    if not size_bytes:
+        context.begin_step("measuring")
+        size_bytes = await asyncio.to_thread(measure_directory, copy or directory)
+    tags = (*source.tags, format_size_tag(size_bytes))
     summary = await context.repository.back_up(
         copy or directory,
         tags=tags,
@@ -120,10 +142,9 @@ async def _upload(
         on_progress=context.begin_step("uploading"),
         may_change=not copy,
     )
-    tags = (*source.tags, format_size_tag(summary.size_bytes))
     snapshot = StoredSnapshot(summary.snapshot_id, unix_s, context.node_name, tags)
     disk = await locate_disk(context.runtime, source.name, directory)
-    warning = await context.describe_shared_disk(disk)
+    warning = describe_shrinkage(parse_tags(tags)) or await context.describe_shared_disk(disk)
     saved = SavedSnapshot(source.name, snapshot, summary.added_bytes, paused_s, warning)
     await context.send(BackupReport(saved=saved))
 

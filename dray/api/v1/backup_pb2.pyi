@@ -223,6 +223,7 @@ class ProtectedVolume(_message.Message):
     VERIFICATIONS_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
     RUNNING_FIELD_NUMBER: _builtins.int
+    IS_SUSPECT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its project."""
     volume: _builtins.str
@@ -237,6 +238,8 @@ class ProtectedVolume(_message.Message):
     """When it is backed up."""
     warning: _builtins.str
     """Why its backups protect less than they seem to; empty: they do not."""
+    is_suspect: _builtins.bool
+    """Its newest backup is empty or much smaller than the earlier ones; `warning` has the sizes."""
     @_builtins.property
     def backups(self) -> Global___RunHistory:
         """Its backups."""
@@ -262,10 +265,11 @@ class ProtectedVolume(_message.Message):
         verifications: Global___RunHistory | None = ...,
         warning: _builtins.str = ...,
         running: Global___TransferProgress | None = ...,
+        is_suspect: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "running", b"running", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "name", b"name", "node", b"node", "project", b"project", "running", b"running", "schedule", b"schedule", "target", b"target", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "is_suspect", b"is_suspect", "name", b"name", "node", b"node", "project", b"project", "running", b"running", "schedule", b"schedule", "target", b"target", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -285,6 +289,8 @@ class Backup(_message.Message):
     SIZE_BYTES_FIELD_NUMBER: _builtins.int
     IS_BEFORE_RESTORE_FIELD_NUMBER: _builtins.int
     IS_OF_OTHER_CLUSTER_FIELD_NUMBER: _builtins.int
+    IS_SUSPECT_FIELD_NUMBER: _builtins.int
+    WARNING_FIELD_NUMBER: _builtins.int
     backup_id: _builtins.str
     """The id of restic's snapshot."""
     unix_s: _builtins.float
@@ -301,6 +307,10 @@ class Backup(_message.Message):
     """It has the data that a restore replaced, and is selected only by its id."""
     is_of_other_cluster: _builtins.bool
     """Another cluster made it."""
+    is_suspect: _builtins.bool
+    """It is empty or much smaller than the backups before it."""
+    warning: _builtins.str
+    """If it was selected by time: which newer backups were skipped, and why; empty: none."""
     def __init__(
         self,
         *,
@@ -312,10 +322,12 @@ class Backup(_message.Message):
         size_bytes: _builtins.int | None = ...,
         is_before_restore: _builtins.bool = ...,
         is_of_other_cluster: _builtins.bool = ...,
+        is_suspect: _builtins.bool = ...,
+        warning: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup_id", b"backup_id", "is_before_restore", b"is_before_restore", "is_of_other_cluster", b"is_of_other_cluster", "node", b"node", "size_bytes", b"size_bytes", "target", b"target", "unix_s", b"unix_s", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "backup_id", b"backup_id", "is_before_restore", b"is_before_restore", "is_of_other_cluster", b"is_of_other_cluster", "is_suspect", b"is_suspect", "node", b"node", "size_bytes", b"size_bytes", "target", b"target", "unix_s", b"unix_s", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015
@@ -545,12 +557,16 @@ class VolumeBackupJob(_message.Message):
     BEFORE_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     IS_UNUSED_FIELD_NUMBER: _builtins.int
+    INSTANCE_IDS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_SIZE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project that the volumes belong to."""
     pause_s: _builtins.float
     """The longest time for which writers may be paused; 0: the files are read in place."""
     is_unused: _builtins.bool
     """Fail if a container uses a source, and skip those that are missing or empty."""
+    accepts_size: _builtins.bool
+    """The present sizes are right, however small."""
     @_builtins.property
     def sources(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupSource]:
         """What to back up."""
@@ -563,6 +579,10 @@ class VolumeBackupJob(_message.Message):
     def after(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupHook]:
         """Run once the files have been read, also after a failure."""
 
+    @_builtins.property
+    def instance_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Compare each source's size with its backups by these instances of the cluster; empty: do not."""
+
     def __init__(
         self,
         *,
@@ -572,10 +592,12 @@ class VolumeBackupJob(_message.Message):
         before: _abc.Iterable[Global___BackupHook] | None = ...,
         after: _abc.Iterable[Global___BackupHook] | None = ...,
         is_unused: _builtins.bool = ...,
+        instance_ids: _abc.Iterable[_builtins.str] | None = ...,
+        accepts_size: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "before", b"before", "is_unused", b"is_unused", "pause_s", b"pause_s", "project", b"project", "sources", b"sources"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_size", b"accepts_size", "after", b"after", "before", b"before", "instance_ids", b"instance_ids", "is_unused", b"is_unused", "pause_s", b"pause_s", "project", b"project", "sources", b"sources"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9024,12 +9024,15 @@ class BackUpVolumeRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
+    ACCEPTS_SIZE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
     """As `ProtectedVolume.volume`."""
     target: _builtins.str
     """The backup target; empty: that of the volume's policy, or the only one."""
+    accepts_size: _builtins.bool
+    """The volume has really shrunk: this backup is not suspect, and later ones are compared with it."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """The request header."""
@@ -9041,10 +9044,11 @@ class BackUpVolumeRequest(_message.Message):
         project: _builtins.str = ...,
         volume: _builtins.str = ...,
         target: _builtins.str = ...,
+        accepts_size: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "target", b"target", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_size", b"accepts_size", "header", b"header", "project", b"project", "target", b"target", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

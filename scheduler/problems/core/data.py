@@ -51,8 +51,14 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
     for view in describe_protected_volumes(snapshot, "", {}):
         name = f"{view.project}/{view.volume}"
         for topic, text, cause, command in (
-            ("backup", "it is not backed up", view.backups.problem or delays.get(name), "backup"),
+            (
+                "backup",
+                "it is not backed up",
+                view.backups.problem or delays.get(name, ""),
+                "backup",
+            ),
             ("verification", "its backup is not verified", view.verifications.problem, "verify"),
+            ("backup size", "it may have lost data", view.warning * view.is_suspect, "backups"),
         ):
             if cause:
                 step = f"dray volume {command} {name}"

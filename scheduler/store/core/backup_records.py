@@ -47,6 +47,10 @@ class BackupStatus:
         backups: Its backups.
         verifications: The verifications of its backups.
         warning: Why its last backup protects less than it seems to; empty: it does not.
+        shrinkage: Why its newest backup is suspect; empty: it is not.
+        verified_backup_id: The backup that last passed a verification; empty: none, or unknown.
+        doubted_since_unix_s: While verifications fail: when the first backup that failed one
+            began; else 0.
     """
 
     project: str
@@ -56,3 +60,6 @@ class BackupStatus:
     backups: RunHistory = RunHistory()
     verifications: RunHistory = RunHistory()
     warning: str = ""
+    shrinkage: str = ""
+    verified_backup_id: str = ""
+    doubted_since_unix_s: float = 0.0

@@ -2027,6 +2027,9 @@ class BackupStatus(_message.Message):
     BACKUPS_FIELD_NUMBER: _builtins.int
     VERIFICATIONS_FIELD_NUMBER: _builtins.int
     WARNING_FIELD_NUMBER: _builtins.int
+    SHRINKAGE_FIELD_NUMBER: _builtins.int
+    VERIFIED_BACKUP_ID_FIELD_NUMBER: _builtins.int
+    DOUBTED_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -2037,6 +2040,12 @@ class BackupStatus(_message.Message):
     """When the policy first applied with that repository."""
     warning: _builtins.str
     """Why its last backup protects less than it seems to; empty: it does not."""
+    shrinkage: _builtins.str
+    """Why its newest backup is suspect; empty: it is not."""
+    verified_backup_id: _builtins.str
+    """The backup that last passed a verification; empty: none, or it is not known."""
+    doubted_since_unix_s: _builtins.float
+    """While verifications fail: when the first backup that failed one began; else 0."""
     @_builtins.property
     def backups(self) -> _backup_pb2.RunHistory:
         """Its backups."""
@@ -2055,10 +2064,13 @@ class BackupStatus(_message.Message):
         backups: _backup_pb2.RunHistory | None = ...,
         verifications: _backup_pb2.RunHistory | None = ...,
         warning: _builtins.str = ...,
+        shrinkage: _builtins.str = ...,
+        verified_backup_id: _builtins.str = ...,
+        doubted_since_unix_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "project", b"project", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,8 +8,10 @@ from typing import Final
 from dray.cluster.backup_jobs import ExpiryJob
 from dray.cluster.backup_tags import format_tags
 from dray.errors import DrayError
+from dray.model import ONLY_BY_HAND
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.volumes.backups.core.catalog import find_expired
+from dray.scheduler.volumes.backups.core.status import find_status
 from dray.scheduler.volumes.backups.core.volumes import list_policy_volumes
 from dray.scheduler.volumes.backups.operations import BackupOperations
 
@@ -29,16 +31,26 @@ async def expire_backups(operations: BackupOperations, target: BackupTargetRecor
         node, snapshots = await repositories.list_snapshots(
             repositories.rank_nodes(target.spec.url), job, format_tags(cluster=cluster.cluster_id)
         )
+        state = environment.mirror.snapshot
+        volumes = {
+            (volume.key.project, volume.label): volume
+            for volume in list_policy_volumes(state)
+            if volume.policy.target == target.name
+        }
         expired = find_expired(
             snapshots,
-            {
-                (volume.key.project, volume.label): volume.policy.keep
-                for volume in list_policy_volumes(environment.mirror.snapshot)
-                if volume.policy.target == target.name
-            },
+            {series: volume.policy.keep for series, volume in volumes.items()},
             cluster,
             cluster_keep=target.spec.cluster_keep,
             now_unix_s=started_s,
+            statuses={
+                series: status
+                for series, volume in volumes.items()
+                if (status := find_status(state, volume)) is not None
+                and (
+                    volume.policy.verify not in ("", ONLY_BY_HAND) or status.verifications.failures
+                )
+            },
         )
         history = target.expiries
         is_prune_due = abs(started_s - history.succeeded_unix_s) >= PRUNE_INTERVAL_S

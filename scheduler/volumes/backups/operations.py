@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
+from dray.cluster.backup_instances import list_instance_ids
 from dray.cluster.backup_jobs import (
     BackupHook,
     BackupReport,
@@ -61,8 +62,12 @@ class BackupOperations:
         target: BackupTargetRecord,
         on_progress: OnProgress,
         on_saved: Callable[[SavedBackup], None],
+        *,
+        accepts_size: bool = False,
     ) -> None:
         """Back up a volume and its group, and store the results.
+
+        With `accepts_size`, the backups are not suspect, however small they are.
 
         Raises:
             DrayError: It failed; `on_saved` has got the backups that are complete.
@@ -82,7 +87,8 @@ class BackupOperations:
             try:
                 node = self._find_data_node(snapshot, volume)
                 job = await self.repositories.prepare_job(target)
-                job = replace(job, back_up=self._plan_backup(snapshot, group))
+                plan = replace(self._plan_backup(snapshot, group), accepts_size=accepts_size)
+                job = replace(job, back_up=plan)
                 await self.repositories.run(node, job, update, collect)
                 if any(member.name_on_node not in saved for member in group):
                     raise PeerMisbehaved(f"node {node.name} reported no backup")
@@ -92,8 +98,10 @@ class BackupOperations:
                     await self.results.record_backup(member, target.spec.url, error)
                 raise
             for member in group:
-                warning = saved[member.name_on_node].warning
-                await self.results.record_backup(member, target.spec.url, started_s, warning)
+                made = saved[member.name_on_node]
+                await self.results.record_backup(
+                    member, target.spec.url, started_s, made.warning, made.snapshot.tags
+                )
 
     def _plan_backup(self, snapshot: Snapshot, group: Sequence[PolicyVolume]) -> VolumeBackupJob:
         group_tag = f"{self.environment.random_bytes(8).hex()}:{len(group)}" if group[1:] else ""
@@ -124,6 +132,7 @@ class BackupOperations:
             min(policy.pause_s for policy in policies) if policies[0].is_consistent else 0.0,
             list_hooks(lambda volume: volume.policy.before),
             list_hooks(lambda volume: volume.policy.after),
+            instance_ids=list_instance_ids(snapshot.cluster),
         )
 
     async def verify(
@@ -148,7 +157,9 @@ class BackupOperations:
                     await self.results.record_verification(volume, target.spec.url, error)
                 raise
             if is_newest:
-                await self.results.record_verification(volume, target.spec.url, started_s)
+                await self.results.record_verification(
+                    volume, target.spec.url, started_s, result[0].backup_id
+                )
             return result
 
     async def _run_verification(

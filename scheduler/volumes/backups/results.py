@@ -8,6 +8,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.backup_sizes import describe_shrinkage
+from dray.cluster.backup_tags import parse_tags
 from dray.errors import DrayError
 from dray.model import EventKind, EventLevel
 from dray.scheduler.api.context import ApiEnvironment
@@ -48,24 +50,43 @@ class ResultStore:
         self.fence: Compare | None = None
 
     async def record_backup(
-        self, volume: PolicyVolume, url: str, outcome: Outcome, warning: str = ""
+        self,
+        volume: PolicyVolume,
+        url: str,
+        outcome: Outcome,
+        warning: str = "",
+        tags: Sequence[str] = (),
     ) -> None:
         """Store the result of a volume's backup, if it was to its policy's repository."""
 
         def change(status: BackupStatus) -> tuple[BackupStatus, list[EventDraft]]:
             history, events = self._advance(status.backups, outcome, volume.display_name, "backup")
-            kept = status.warning if isinstance(outcome, DrayError) else warning
-            return replace(status, backups=history, warning=kept), events
+            if isinstance(outcome, DrayError):
+                return replace(status, backups=history), events
+            shrinkage = describe_shrinkage(parse_tags(tags))
+            if shrinkage and not status.shrinkage:
+                name, level = volume.display_name, EventLevel.WARNING
+                events.append(
+                    EventDraft(EventKind.VOLUME, level, name, shrinkage, "backup suspect")
+                )
+            return replace(status, backups=history, warning=warning, shrinkage=shrinkage), events
 
         await self._update_status(volume, url, change)
 
-    async def record_verification(self, volume: PolicyVolume, url: str, outcome: Outcome) -> None:
+    async def record_verification(
+        self, volume: PolicyVolume, url: str, outcome: Outcome, backup_id: str = ""
+    ) -> None:
         """Store the result of verifying a volume's newest backup."""
 
         def change(status: BackupStatus) -> tuple[BackupStatus, list[EventDraft]]:
             history, events = self._advance(
                 status.verifications, outcome, volume.display_name, "backup verification"
             )
+            if isinstance(outcome, DrayError):
+                since_s = status.doubted_since_unix_s or status.backups.succeeded_unix_s
+                status = replace(status, doubted_since_unix_s=since_s)
+            else:
+                status = replace(status, verified_backup_id=backup_id, doubted_since_unix_s=0.0)
             return replace(status, verifications=history), events
 
         await self._update_status(volume, url, change)

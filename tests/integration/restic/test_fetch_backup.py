@@ -16,11 +16,11 @@ def test_the_newest_backup_is_fetched_unless_clusters_share_the_target(tmp_path,
     (tmp_path / "passphrase").write_text(f"{PASSWORD}\n")
     restored = []
 
-    def save(cluster, unix_s):
+    def save(cluster, unix_s, *tags):
         async def produce():
             yield b"%d" % unix_s
 
-        options = {"tags": ["dray", "kind=cluster", f"cluster={cluster}"], "unix_s": unix_s}
+        options = {"tags": ["dray", "kind=cluster", f"cluster={cluster}", *tags], "unix_s": unix_s}
         repository = open_repository(tmp_path, target)
         return run(repository.back_up_stream(produce(), "cluster.backup", host="h", **options))
 
@@ -38,10 +38,13 @@ def test_the_newest_backup_is_fetched_unless_clusters_share_the_target(tmp_path,
 
     monkeypatch.setattr("dray.host.store.restore.restore_backup", record)
     first = save("a", 100).snapshot_id[:8]
-    save("a", 200)
+    save("a", 200, "generation=2", "instance=1")  # after a quorum recovery
     assert fetch() == ("200", PASSWORD)
     with pytest.raises(NotFound, match=first):
         fetch("--at", "1970-01-01T00:01Z")
+    save("a", 250, "generation=2", "instance=rehearsal")
+    with pytest.raises(UsageError, match=r"2 clusters(.|\n)*cluster a \(rehearsal\)"):
+        fetch()
     save("b", 300)
     with pytest.raises(UsageError, match=f"cluster a: {first}"):
         fetch()

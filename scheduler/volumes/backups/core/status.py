@@ -53,6 +53,7 @@ def describe_protected_volumes(
                 backups=status.backups,
                 verifications=status.verifications,
                 warning=status.warning,
+                is_suspect=bool(status.shrinkage),
             )
         else:
             yield view
