@@ -24,13 +24,22 @@ from dray.model import (
 )
 from dray.restic.failures import Failure, build_error
 from dray.restic.location import LocationKind
+from dray.scheduler.problems.core.data import list_backup_symptoms
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Put
 from dray.scheduler.volumes.backups import loop
-from dray.views import BackupCredentials, BackupSelection, BackupTargetSpec, Role, User
+from dray.scheduler.volumes.backups.core import admission
+from dray.views import (
+    BackupCredentials,
+    BackupSelection,
+    BackupTargetSpec,
+    Role,
+    TransferProgress,
+    User,
+)
 from tests.builders import a_container, a_node, a_service, a_slot, a_task, node_id
 from tests.contract.client.rig import DEADLINE_S, FakeRelay, cluster, project_of
 from tests.contract.client.test_deploy_keys import CA
@@ -47,6 +56,7 @@ class Nodes:
 
     def __init__(self) -> None:
         self.snapshots, self.jobs, self.count = [], [], 0
+        self.tags = ()  # that a node adds
         self.changed = asyncio.Event()
 
     async def before(self, job):
@@ -67,7 +77,8 @@ class Nodes:
             yield BackupReport(snapshots=tuple(s for s in self.snapshots if wanted <= set(s.tags)))
         for source in job.back_up.sources if job.back_up else ():
             self.count += 1
-            self.snapshots.append(StoredSnapshot(f"{self.count:08}", self.count, "", source.tags))
+            tags = (*source.tags, *self.tags)
+            self.snapshots.append(StoredSnapshot(f"{self.count:08}", self.count, "", tags))
             yield BackupReport(saved=SavedSnapshot(source.name, self.snapshots[-1]))
         if job.expire:
             gone = job.expire.snapshot_ids
@@ -265,6 +276,59 @@ async def test_the_schedule_makes_backups_and_expires_old_ones(monkeypatch):
             await nodes.wait_for(lambda count=count: nodes.count == count)
         await nodes.wait_for(lambda: len(nodes.snapshots) == 4)
         assert [int(item.snapshot_id) for item in nodes.snapshots] == [3, 4, 5, 6]
+
+
+async def test_a_hanging_hook_does_not_stop_the_expiry(monkeypatch):
+    """It does not use the repository. The expiry gives way when the hook ends."""
+    monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
+    monkeypatch.setattr(admission, "SLOW_AFTER_S", 0.0)
+    async with shop("@hourly") as (made, _, nodes):
+        mirror, activity = made.first.mirror, made.first.backups._operations.activity
+        expiry_ended = asyncio.Event()
+
+        async def hang(job):
+            if job.back_up:
+                activity.changed_targets.add("s3")
+            step = "running the before hook" if job.back_up else "uploading"
+            for key in activity.progress_by_volume:
+                activity.progress_by_volume[key] = TransferProgress(step)
+            try:
+                await asyncio.Event().wait()
+            finally:
+                if job.query:
+                    expiry_ended.set()
+
+        nodes.before = hang
+        async with asyncio.timeout(DEADLINE_S):
+            while len(mirror.snapshot.backup_statuses) < 2:
+                await mirror.wait_changed(mirror.snapshot.revision)
+            made.first.clock.ahead_s += 3_600
+            await expiry_ended.wait()
+        assert [bool(job.query) for _, job in nodes.jobs[1:3]] == [False, True]
+
+
+async def test_a_suspect_backup_is_a_problem_until_a_good_one_is_made():
+    """A failed backup in between does not hide it."""
+    async with shop() as (made, root, nodes):
+
+        def list_problems():
+            symptoms = list_backup_symptoms(made.first.mirror.snapshot, 0.0)
+            return [item.problem.message for item in symptoms if item.topic == "backup size"]
+
+        async def refuse(job):
+            raise Unimplemented("unknown request")
+
+        nodes.tags = ("size=0", "expected=5")
+        await drain(root.back_up_volume("shop", "data"))
+        assert nodes.jobs[-1][1].back_up.instance_ids == ("1",)
+        nodes.before = refuse
+        with pytest.raises(DrayError):
+            await drain(root.back_up_volume("shop", "data"))
+        assert "the newest backup is empty" in list_problems()[0]
+        del nodes.before
+        nodes.tags = ("size=0", "expected=0")
+        await drain(root.back_up_volume("shop", "data"))
+        assert not list_problems()
 
 
 @pytest.mark.parametrize(

@@ -52,7 +52,7 @@ def describe_protected_volumes(
                 view,
                 backups=status.backups,
                 verifications=status.verifications,
-                warning=status.warning,
+                warning=status.shrinkage or status.warning,
                 is_suspect=bool(status.shrinkage),
             )
         else:
