@@ -237,11 +237,13 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         proxies = await ingress_on_demand.start_proxies(client, context) if needs_proxies else None
         view = ChangesView(project.name, reply.revision, reply.services)
         status = await report_changes_and_wait(client, context, args, project.name, view)
-        if status is not ExitCode.CONVERGED or args.detach:
+        if status is not ExitCode.CONVERGED:
             return status
-        if await deployment.check_if_overwritten(client, reply):
+        if not args.detach and await deployment.check_if_overwritten(client, reply):
             return ExitCode.REFUSED
-        if proxies is None:
+        context.out.flush()
+        await deployment.warn_if_unprotected(client, wait=not args.detach)
+        if proxies is None or args.detach:
             return status
         return await ingress_on_demand.wait_for_proxies(client, context, proxies, args.timeout)
 

@@ -25,6 +25,7 @@ from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.mount_check import resolve_local_mounts
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
+from dray.deploy.protection import check_protection
 from dray.deploy.redaction import hide_values
 from dray.deploy.removed import retry_after_removal
 from dray.deploy.replication_notes import list_replication_notes
@@ -173,6 +174,11 @@ class Deployment:
             response.services,
             is_confidential=self.loaded.has_encrypted_variables,
         )
+
+    async def warn_if_unprotected(self, client: Client, *, wait: bool) -> None:
+        """Warn of volumes that lack the replicas or the failover that the files ask for."""
+        for warning in await check_protection(client, self.loaded.project, wait=wait):
+            self._output.warn(f"warning: {warning}")
 
     async def _send_project(self, client: Client) -> ApplyProjectResponse:
         options, output, project = self._options, self._output, self.loaded.project

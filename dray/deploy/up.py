@@ -84,6 +84,8 @@ async def deploy_project(
                 hint="deploy again to overwrite that change",
                 context={"project": project},
             )
+    if not options.dry_run:
+        await deployment.warn_if_unprotected(client, wait=wait)
     return UpResult(project, response.revision, response.services, tuple(output.warnings))
 
 
