@@ -212,6 +212,7 @@ async def stop_and_remove_containers(
         raise failure  # Python 3.11.2 wraps an error raised inside `except*` in a new group
     for container in containers:
         await runtime.remove(container.container_id)
+    await runtime.release_kept_volumes(cluster_id)
     return len(containers)
 
 

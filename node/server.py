@@ -100,6 +100,7 @@ from dray.node.runtime.docker.logins import read_node_login
 from dray.node.runtime.interface import Runtime, VolumeRequest
 from dray.node.settings import NodeSettings
 from dray.node.upgrades import NodeUpgrader
+from dray.node.volumes.keeping import keep_unused_volumes
 from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
 from dray.node.volumes.pool.runtime import PoolRuntime
 from dray.node.volumes.pool.store import ReplicaStore
@@ -495,6 +496,7 @@ class _Node:
         add("fence", self._fence.run)
         add("pool", self._base.pool.run)
         add("volume-changes", self._replicas.run)
+        add("volume-keepers", self._keep_unused_volumes)
         if self._certificate_renewer is not None:
             add("certificate", self._certificate_renewer.run)
         add("machine", self._host_monitor.run)
@@ -535,6 +537,10 @@ class _Node:
         if is_mesh_address(self._settings.advertise):  # the network assigns it to the host
             await self._network.encryption.was_applied.wait()
         await self._gossip.run()
+
+    async def _keep_unused_volumes(self) -> None:
+        base, cluster_id = self._base, self._config.record.cluster_id
+        await keep_unused_volumes(base.runtime, cluster_id, self._agent.volumes_changed, base.log)
 
     async def _run_upgrades(self) -> None:
         def is_ready() -> bool:

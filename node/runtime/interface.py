@@ -863,6 +863,25 @@ class Runtime(Protocol):
         """Add labels to an existing volume, in place of those that were added before."""
         ...
 
+    async def keep_mounted_volumes(self, container_id: str) -> None:
+        """Protect the volumes that outlive a task's container from `docker volume prune`.
+
+        The protection survives restarts of the engine, is no user of the volume, and does not
+        prevent `remove_volume`.
+
+        Raises:
+            FailedPrecondition: The engine refuses, as it does on a full disk.
+        """
+        ...
+
+    async def keep_unused_volumes(self, cluster_id: ClusterId) -> None:
+        """Like `keep_mounted_volumes`, for the cluster's volumes that no container has."""
+        ...
+
+    async def release_kept_volumes(self, cluster_id: ClusterId) -> None:
+        """End the protection of all volumes that were kept for a cluster."""
+        ...
+
     async def find_volume_directory(self, name: str) -> str:
         """Return the directory of this node in which the engine stores a volume's files.
 

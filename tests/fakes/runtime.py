@@ -607,6 +607,15 @@ class FakeRuntime:
         known = (await self._get_engine()).volume_labels
         known[name] = string_map(dict(known.get(name, ())) | dict(labels))
 
+    async def keep_mounted_volumes(self, container_id: str) -> None:
+        """Do nothing: the fake engine prunes no volumes."""
+
+    async def keep_unused_volumes(self, cluster_id: ClusterId) -> None:
+        """Do nothing."""
+
+    async def release_kept_volumes(self, cluster_id: ClusterId) -> None:
+        """Do nothing."""
+
     async def find_volume_directory(self, name: str) -> str:
         """Return the directory that a test has given a volume; empty: none."""
         engine = await self._get_engine()

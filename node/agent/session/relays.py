@@ -522,6 +522,7 @@ class _Relay:
             await self._parts.volume_transfers.replace(
                 options.volume, cluster_id, self._receive_archive()
             )
+            self._parts.agent.volumes_changed.notify()
             return
         async with (
             self._open_copy_target(options) as (container_id, path),

@@ -690,4 +690,6 @@ class TaskStepExecutor:
             await self._archive_log(container)
         await self._wait_for_log_readers(container.container_id)
         await self._anonymous_volumes.retain_volumes(container)
+        with contextlib.suppress(DrayError):  # on a full disk, the removal frees space
+            await self._runtime.keep_mounted_volumes(container.container_id)
         await self._runtime.remove(container.container_id)

@@ -33,7 +33,7 @@ def find_volume_conflict(existing: Volume, request: VolumeRequest) -> Refused | 
         return None
     text = (
         f"volume {existing.name} exists on this node, with data and other options: name "
-        f"another volume with `name:`, or run `docker volume rm {existing.name}`"
+        f"another volume with `name:`, or remove it with `dray volume rm`"
     )
     return Refused(RefusalKind.NAME_TAKEN, text)
 

@@ -78,6 +78,7 @@ from dray.node.runtime.docker.images import (
     open_image_archive,
     tag_image,
 )
+from dray.node.runtime.docker.keepers import VolumeKeepers
 from dray.node.runtime.docker.layers import LayerIndex, assemble_image
 from dray.node.runtime.docker.load import load_image
 from dray.node.runtime.docker.log_rotation import LogDefaults, is_log_rotated
@@ -180,6 +181,7 @@ class DockerRuntime:
         self._log_defaults = LogDefaults(self._client)
         self._loaded_image_ids: dict[tuple[str, str], str] = {}
         self._layer_index = LayerIndex(self._client)
+        self._keepers = VolumeKeepers(self._client)
         self._volume_recreate_lock = asyncio.Lock()  # a volume
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
         self._event_hub = EventHub(self._open_events, asyncio.sleep, self._inspect_cache)
@@ -715,9 +717,23 @@ class DockerRuntime:
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume, in place of those that were added before."""
         request = VolumeRequest(label_volume_name(name), labels=labels)
-        result = await self._delete(f"/volumes/{quote_path_segment(request.name)}")
-        if isinstance(created := result or await self._create_volume(request), Refused):
+        async with self._keepers.release(name):
+            result = await self._delete(f"/volumes/{quote_path_segment(request.name)}")
+            created = result or await self._create_volume(request)
+        if isinstance(created, Refused):
             raise Unavailable(f"cannot label volume {name}: {created.message}")
+
+    async def keep_mounted_volumes(self, container_id: str) -> None:
+        """Protect the volumes that outlive a task's container from `docker volume prune`."""
+        await self._keepers.keep_mounted(container_id)
+
+    async def keep_unused_volumes(self, cluster_id: ClusterId) -> None:
+        """Protect the cluster's volumes that no container has from `docker volume prune`."""
+        await self._keepers.keep_unused(cluster_id)
+
+    async def release_kept_volumes(self, cluster_id: ClusterId) -> None:
+        """End the protection of all volumes that were kept for a cluster."""
+        await self._keepers.release_all(cluster_id)
 
     async def find_volume_directory(self, name: str) -> str:
         """Return the directory in which the engine stores a volume's files; empty: it has none."""
@@ -752,10 +768,11 @@ class DockerRuntime:
 
     async def remove_engine_volume(self, name: str) -> Refused | None:
         """Like `remove_volume`, but data and snapshots in the node's pool stay."""
-        refused = await self._delete(f"/volumes/{quote_path_segment(name)}")
-        return refused or await self._delete(
-            f"/volumes/{quote_path_segment(label_volume_name(name))}"
-        )
+        async with self._keepers.release(name):
+            refused = await self._delete(f"/volumes/{quote_path_segment(name)}")
+            return refused or await self._delete(
+                f"/volumes/{quote_path_segment(label_volume_name(name))}"
+            )
 
     async def _delete(self, path: str) -> Refused | None:
         try:

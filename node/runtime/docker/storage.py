@@ -14,11 +14,24 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_
 from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
 from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
-from dray.node.runtime.docker.core.storage import build_storage_report, parse_container_mounts
+from dray.node.runtime.docker.core.storage import (
+    KEEPER_LABEL,
+    build_storage_report,
+    parse_container_mounts,
+)
 from dray.node.runtime.interface import HELPER_VOLUME_PATH, ContainerMounts
 from dray.views import StorageAnswer
 
-__all__ = ["HELPER_LABELS", "find_volume_directory", "list_mounts", "open_volume", "read_storage"]
+__all__ = [
+    "HELPER_IMAGE",
+    "HELPER_LABEL",
+    "HELPER_LABELS",
+    "ensure_helper_image",
+    "find_volume_directory",
+    "list_mounts",
+    "open_volume",
+    "read_storage",
+]
 
 DISK_USAGE_BY_TYPE_API_MIN: Final = (
     1,
@@ -50,9 +63,9 @@ async def _remove_stale_helpers(
     """Remove a killed daemon's helper containers, which pin volumes; return the others."""
     kept = []
     for container in containers:
-        if (container.get("Labels") or {}).get(
-            HELPER_LABEL, _DAEMON_INSTANCE_ID
-        ) == _DAEMON_INSTANCE_ID:
+        labels = container.get("Labels") or {}
+        is_current = labels.get(HELPER_LABEL, _DAEMON_INSTANCE_ID) == _DAEMON_INSTANCE_ID
+        if is_current or KEEPER_LABEL in labels:
             kept.append(container)
         else:
             await _remove_container(client, container["Id"])
@@ -102,7 +115,7 @@ async def _inspect_volume(client: EngineClient, name: str) -> EngineJson:
 async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
     """Give a container that mounts a volume and never runs; see `Runtime.open_volume`."""
     await _inspect_volume(client, name)
-    await _ensure_helper_image(client)
+    await ensure_helper_image(client)
     mount = {"Type": "volume", "Source": name, "Target": HELPER_VOLUME_PATH}
     body: JsonObject = {
         "Image": HELPER_IMAGE,
@@ -127,7 +140,7 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
         await _remove_container(client, created["Id"])
 
 
-async def _ensure_helper_image(client: EngineClient) -> None:
+async def ensure_helper_image(client: EngineClient) -> None:
     """Create the empty helper image if it is missing."""
     with contextlib.suppress(EngineApiError):
         await client.call("GET", f"/images/{HELPER_IMAGE}/json")

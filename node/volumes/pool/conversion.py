@@ -171,7 +171,8 @@ class Conversions:
         if await call(_has_files, directory):
             raise FailedPrecondition(
                 f"a container has written to volume {name} while its data was being moved",
-                hint=f"save its files if you need them, then run `docker volume rm {name}`",
+                hint="save its files if you need them, then run "
+                f"`docker rm dray-keep-{name}; docker volume rm {name}`",
             )
 
     async def _check_unused(self, name: str, directory: str) -> None:

@@ -166,7 +166,7 @@ async def test_a_volume_with_data_is_not_taken_for_another_one(rig: Rig) -> None
         refused = await runtime.ensure_volume(VolumeRequest(ours, "local", MEMORY, labels))
         assert isinstance(refused, Refused)
         assert (refused.kind, refused.retryable) == (RefusalKind.NAME_TAKEN, False)
-        assert f"docker volume rm {ours}" in refused.message
+        assert "dray volume rm" in refused.message
         assert await runtime.ensure_volume(VolumeRequest(theirs, "local", MEMORY, labels)) is None
         (found,) = await runtime.list_volumes(labels[0])
         assert (found.name, found.options) == (ours, ())

@@ -42,8 +42,11 @@ def test_the_first_release_is_found_after_three_deploys(cluster: Cluster) -> Non
 
     for release, host in enumerate((first, second, second, second), start=1):
         cluster.up(COMPOSE.format(release=f"v{release}", node=host.name))
-    cluster.wait(lambda: len(second.containers(with_ended=True)) == 1, "old containers are removed")
-    assert not first.containers(with_ended=True)
+    cluster.wait(
+        lambda: len(second.containers("dray.cluster-id", with_ended=True)) == 1,
+        "old containers are removed",
+    )
+    assert not first.containers("dray.cluster-id", with_ended=True)
     (container,) = second.containers()
     assert container.attrs["HostConfig"]["LogConfig"]["Config"]["max-size"] == "10m"
     cluster.start_node(first)

@@ -64,7 +64,7 @@ def on_host(host: Host) -> dict[str, str]:
 
 def left_on_host(host: Host) -> int:
     """Return how many containers of the cluster there are, running or not."""
-    return len(host.containers(with_ended=True))
+    return len(host.containers("dray.cluster-id", with_ended=True))
 
 
 async def test_a_daemon_that_is_killed_adopts_its_containers(rig: Rig, host: Host) -> None:

@@ -13,9 +13,10 @@ from dray.node.runtime.docker.core.create_request import LABEL_PROJECT, LABEL_SE
 from dray.node.runtime.interface import ContainerMounts
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
-__all__ = ["build_storage_report", "parse_container_mounts"]
+__all__ = ["KEEPER_LABEL", "build_storage_report", "parse_container_mounts"]
 
 CONTAINERS_PER_VOLUME_MAX: Final = 10  # of one volume
+KEEPER_LABEL: Final = "dray.volume-keeper"  # of a container that only prevents pruning; the cluster
 _UNTAGGED_NAME: Final = "<none>"
 
 
@@ -72,6 +73,8 @@ def build_storage_report(
     users: defaultdict[str, list[str]] = defaultdict(list)
     for container in containers:
         counts[container.get("ImageID") or ""] += 1
+        if KEEPER_LABEL in (container.get("Labels") or {}):
+            continue
         for mount in container.get("Mounts") or ():
             if mount.get("Type") == "volume":
                 users[mount.get("Name") or ""].append(_container_display_name(container))
