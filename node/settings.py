@@ -106,7 +106,7 @@ class NodeSettings(DaemonSettings):
     pool_size: SizeBytes | None = Field(
         None,
         description="Size up to which the file for replicated volumes grows, such as 50GiB; by "
-        "default it grows while a tenth of its disk stays free.",
+        "default it grows while 4 GiB of its disk stay free, or a tenth of a small one.",
     )
     log_retention_s: DurationS = Field(
         7 * 86_400.0,

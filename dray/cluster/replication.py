@@ -243,9 +243,11 @@ class ReplicaReport:
         leases: ASSIGN_LEASES: all that the node holds or witnesses.
         kept_volumes: Keys of the volumes in which the command has kept replaced data.
         paused_s: SNAPSHOT: how long containers were paused.
+        pool_warning: Completes "the storage pool …" if it will soon be full; otherwise empty.
     """
 
     volumes: tuple[PoolVolume, ...] = ()
     leases: tuple[LeaseState, ...] = ()
     kept_volumes: tuple[str, ...] = ()
     paused_s: float = 0.0
+    pool_warning: str = ""

@@ -45,7 +45,8 @@ async def run_round(
     try:
         # The holder first: it dates the snapshot to the opening of its connection.
         async with term.connect(holder_id) as holder, term.connect(group.node_id) as source:
-            snapshot_id = await _Round(term, group, holder_id, health, source, holder).run(on_bytes)
+            current = _Round(term, group, holder_id, health, source, holder)
+            snapshot_id = await current.run(on_bytes)
     except DrayError as error:
         state.is_synced, state.error = False, str(error)
         state.failures += 1
@@ -55,13 +56,17 @@ async def run_round(
         state.due_at_s = term.clock.monotonic_s() + min(delay_s, limit_s)
         raise
     health.holders[holder_id] = HolderHealth(
-        began_s, is_synced=True, due_at_s=began_s + group.interval_s
+        began_s, is_synced=True, error=current.warning, due_at_s=began_s + group.interval_s
     )
     return snapshot_id
 
 
 class _Round:
-    """One round, with its connections open."""
+    """One round, with its connections open.
+
+    Attributes:
+        warning: What will soon make the volume's writes fail; empty: nothing.
+    """
 
     def __init__(
         self,
@@ -72,6 +77,7 @@ class _Round:
         source: NodeConnection,
         holder: NodeConnection,
     ) -> None:
+        self.warning = ""
         self._term = term
         self._group = group
         self._holder_id = holder_id
@@ -110,6 +116,8 @@ class _Round:
         report = await self._source.execute(
             replace(inspect, action=ReplicaAction.SNAPSHOT, snapshot_id=snapshot_id)
         )
+        if report.pool_warning:
+            self.warning = f"the storage pool of {self._source.name} {report.pool_warning}"
         # The holder's parent may be damaged. If it is merely full, the difference may still fit.
         is_full = state.holder_failures > 0 and state.holder_failures % 2 == 0
         for plan in plans:

@@ -448,8 +448,11 @@ class ReplicaReport(_message.Message):
     LEASES_FIELD_NUMBER: _builtins.int
     KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
     PAUSED_S_FIELD_NUMBER: _builtins.int
+    POOL_WARNING_FIELD_NUMBER: _builtins.int
     paused_s: _builtins.float
     """SNAPSHOT: how long containers were paused."""
+    pool_warning: _builtins.str
+    """Completes "the storage pool …" if it will soon be full; otherwise empty."""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___PoolVolume]:
         """Those of the command; all of them if it names none."""
@@ -469,10 +472,11 @@ class ReplicaReport(_message.Message):
         leases: _abc.Iterable[Global___LeaseState] | None = ...,
         kept_volumes: _abc.Iterable[_builtins.str] | None = ...,
         paused_s: _builtins.float = ...,
+        pool_warning: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept_volumes", b"kept_volumes", "leases", b"leases", "paused_s", b"paused_s", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept_volumes", b"kept_volumes", "leases", b"leases", "paused_s", b"paused_s", "pool_warning", b"pool_warning", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -22,6 +22,7 @@ __all__ = [
     "grow_to_device",
     "is_btrfs",
     "is_unchanged",
+    "measure_chunks",
     "measure_space",
     "read_subvolume",
     "sync",
@@ -117,14 +118,27 @@ def measure_space(directory: Path) -> tuple[int, int]:
     their transaction is open (`reserved`). Bytes pass through the three in this order, so
     reading them in the same order may count some twice, but misses none.
     """
-    fsid = uuid.UUID(bytes=_ioctl(directory, _FS_INFO, bytes(1024))[16:32])
-    counters, pending_bytes = Path(f"/sys/fs/btrfs/{fsid}/allocation/data"), 0
+    counters, pending_bytes = _find_counters(directory) / "data", 0
     with contextlib.suppress(OSError):  # mixed block groups have another name
         for name in ("bytes_may_use", "bytes_reserved"):
             pending_bytes += int((counters / name).read_text())
     status = os.statvfs(directory)
     free_bytes = status.f_bavail * status.f_frsize - pending_bytes
     return status.f_blocks * status.f_frsize, max(free_bytes, 0)
+
+
+def measure_chunks(directory: Path) -> int:
+    """Return the bytes of the device that are set aside for data or metadata; 0: unknown."""
+    counters = _find_counters(directory)
+    with contextlib.suppress(OSError):
+        kinds = ("data", "metadata", "system")
+        return sum(int((counters / kind / "disk_total").read_text()) for kind in kinds)
+    return 0
+
+
+def _find_counters(directory: Path) -> Path:
+    fsid = uuid.UUID(bytes=_ioctl(directory, _FS_INFO, bytes(1024))[16:32])
+    return Path(f"/sys/fs/btrfs/{fsid}/allocation")
 
 
 def sync(directory: Path) -> None:

@@ -46,14 +46,15 @@ def create_file(path: Path) -> None:
 
 
 def allocate(path: Path, start_bytes: int, end_bytes: int) -> None:
-    """Reserve disk space for a part of a file; after a failure the file has its former size."""
+    """Reserve disk space for a part of a file, which gets longer only by what is reserved.
+
+    A failure is not undone: another process may have let btrfs use the new part meanwhile.
+    """
     with path.open("r+b") as file:
-        former_bytes = os.fstat(file.fileno()).st_size
         try:
             os.posix_fallocate(file.fileno(), start_bytes, end_bytes - start_bytes)
             os.fsync(file.fileno())
         except OSError as error:
-            file.truncate(former_bytes)
             raise OSError(error.errno, error.strerror, str(path)) from error
 
 

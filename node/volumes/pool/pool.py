@@ -14,7 +14,6 @@ import asyncio
 import contextlib
 import os
 import secrets
-import shutil
 import weakref
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -23,8 +22,7 @@ from typing import Final
 
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
-from dray.machine.disk_space import free_bytes_min
-from dray.node.volumes.pool import btrfs, image
+from dray.node.volumes.pool import btrfs, grower, growth, image
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_program
 
 __all__ = ["POOL_DIRECTORY", "Pool"]
@@ -33,15 +31,13 @@ POOL_DIRECTORY: Final = "pool"  # in the data directory
 _MIB: Final = 1024**2
 INITIAL_BYTES: Final = 1024 * _MIB
 SIZE_BYTES_MIN: Final = 256 * _MIB
-HEADROOM_BYTES_MIN: Final = 512 * _MIB  # with less free space the file grows
-HEADROOM_BYTES_MAX: Final = 8192 * _MIB
 RESERVE_BYTES_MIN: Final = 64 * _MIB  # for containers; snapshots and receives leave it free
 RESERVE_BYTES_MAX: Final = 2048 * _MIB
-DISK_FREE_FRACTION: Final = 0.1  # of the outer disk, which a pool without a set size leaves free
+WARNING_RESERVES: Final = 2  # with less space than so many reserves, users are warned
+WARNING_END_RESERVES: Final = 2.5  # so that snapshots which come and go do not toggle it
 POLL_INTERVAL_S: Final = 1.0
-BUSY_POLL_INTERVAL_S: Final = 0.1  # while free space falls fast
 RETRY_INTERVAL_S: Final = 5.0
-_STEP_BYTES: Final = 16 * _MIB
+GROWER_RETRY_INTERVAL_S: Final = 30.0
 _SUBVOLUME_INODE: Final = 256
 _DIRECTORIES: Final = ("owners", "snapshots", "incoming", "staging", "volumes")
 
@@ -55,6 +51,7 @@ class Pool:
         log: The daemon's log.
         readers: How many sends read each snapshot.
         has_unfinished_changes: Set when a change of a volume may have been interrupted.
+        space_warning: Says that the pool will soon be full, and cannot grow; empty: it will not.
     """
 
     def __init__(
@@ -66,6 +63,8 @@ class Pool:
         self.log = log
         self.readers: Counter[Path] = Counter()
         self.has_unfinished_changes = asyncio.Event()
+        self.space_warning = ""
+        self._grower_due_at_s: float | None = None  # None: this daemon has started none
         self._given = given.absolute() if given else None
         self._size_bytes_max = size_bytes
         self._image = self.directory / "pool.img"
@@ -97,22 +96,35 @@ class Pool:
 
     async def run(self) -> None:
         """Mount an existing pool, then keep free space in it, until cancelled."""
-        problem, previous_bytes = "", 0
+        problem = ""
         while True:
             try:
                 if not await self.open():
                     await self._was_opened.wait()
+                await self._ensure_grower()
                 await self._sweep()
-                free_bytes = await self.ensure_space()
+                await self.ensure_space()
             except DrayError as error:
                 if error.message != problem:
                     self.log.warning("storage pool has a problem", error=str(error))
                 problem = error.message
                 await asyncio.sleep(RETRY_INTERVAL_S)
                 continue
-            is_busy = previous_bytes - free_bytes > _STEP_BYTES // 4
-            problem, previous_bytes = "", free_bytes
-            await asyncio.sleep(BUSY_POLL_INTERVAL_S if is_busy else POLL_INTERVAL_S)
+            problem = ""
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _ensure_grower(self) -> None:
+        """Keep the growing process running; one of an earlier daemon may have other settings."""
+        now_s, due_at_s = asyncio.get_running_loop().time(), self._grower_due_at_s
+        if not self.is_in_file or (
+            due_at_s is not None
+            and (now_s < due_at_s or await call(grower.is_running, self._image))
+        ):
+            return
+        self._grower_due_at_s = now_s
+        if not await call(grower.start, self._image, self.root, self._size_bytes_max):
+            self._grower_due_at_s = now_s + GROWER_RETRY_INTERVAL_S
+            self.log.warning("storage pool grows only while this daemon runs")
 
     async def exists(self) -> bool:
         """Return whether the node has a pool or is given one, mounted or not."""
@@ -162,6 +174,7 @@ class Pool:
         async with self._lock:
             self._is_open = False
             self._was_opened.clear()
+            await call(grower.stop, self._image)
             await call(image.unmount, self.directory / "mount")
 
     async def ensure_space(self, data_bytes: int = 0) -> int:
@@ -172,12 +185,16 @@ class Pool:
         """
         async with self._lock:
             total_bytes, free_bytes = await call(btrfs.measure_space, self.root)
-            headroom_bytes = min(max(total_bytes // 4, HEADROOM_BYTES_MIN), HEADROOM_BYTES_MAX)
-            if self.is_in_file and free_bytes - data_bytes < headroom_bytes:
+            available_bytes = free_bytes
+            if self.is_in_file:
                 with contextlib.suppress(ResourceExhausted):  # what is left may suffice
-                    await call(self._grow, 2 * headroom_bytes + data_bytes - free_bytes)
-                total_bytes, free_bytes = await call(btrfs.measure_space, self.root)
+                    space = await call(
+                        growth.grow, self._image, self.root, self._size_bytes_max, data_bytes
+                    )
+                    total_bytes, free_bytes = space.total_bytes, space.free_bytes
+                    available_bytes = space.available_bytes
         reserve_bytes = min(max(total_bytes // 10, RESERVE_BYTES_MIN), RESERVE_BYTES_MAX)
+        self._warn_of_space(available_bytes, reserve_bytes)
         if free_bytes - data_bytes < reserve_bytes:
             state = f"has no space for {data_bytes // _MIB} MiB" if data_bytes else "is nearly full"
             raise ResourceExhausted(
@@ -185,6 +202,13 @@ class Pool:
                 hint=FULL_HINT,
             )
         return free_bytes
+
+    def _warn_of_space(self, available_bytes: int, reserve_bytes: int) -> None:
+        reserves = WARNING_END_RESERVES if self.space_warning else WARNING_RESERVES
+        is_low = available_bytes < reserves * reserve_bytes
+        if is_low and not self.space_warning:
+            self.log.warning("storage pool is running out of space", size_bytes=available_bytes)
+        self.space_warning = f"is running out of space: {FULL_HINT}" if is_low else ""
 
     @contextlib.asynccontextmanager
     async def stage(self) -> AsyncIterator[Path]:
@@ -251,7 +275,8 @@ class Pool:
         await call(image.unmount, self.root)
         await call(image.create_file, partial)
         try:
-            size_bytes = await call(self._limit_size, 0, wanted_bytes)
+            limit_bytes = await call(growth.find_size_limit, partial, self._size_bytes_max)
+            size_bytes = min(wanted_bytes // growth.STEP_BYTES * growth.STEP_BYTES, limit_bytes)
             if size_bytes < SIZE_BYTES_MIN:
                 raise ResourceExhausted(
                     f"there is no space for a storage pool of {SIZE_BYTES_MIN // _MIB} MiB in "
@@ -271,25 +296,6 @@ class Pool:
         finally:
             await call(partial.unlink, missing_ok=True)
         self.log.info("storage pool created", file=str(self._image), size_bytes=size_bytes)
-
-    def _grow(self, added_bytes: int) -> None:
-        size_bytes = self._image.stat().st_size
-        new_bytes = self._limit_size(size_bytes, size_bytes + added_bytes)
-        if new_bytes > size_bytes:
-            image.allocate(self._image, size_bytes, new_bytes)
-        if max(new_bytes, size_bytes) - btrfs.measure_space(self.root)[0] >= _STEP_BYTES:
-            image.expand(self._image, self.root)
-            self.log.info("storage pool grown", size_bytes=max(new_bytes, size_bytes))
-
-    def _limit_size(self, size_bytes: int, wanted_bytes: int) -> int:
-        """Return the size nearest to the wanted one that the setting and the outer disk allow."""
-        disk = shutil.disk_usage(self.directory)
-        if self._size_bytes_max is None:
-            allowed_bytes = size_bytes + disk.free - int(disk.total * DISK_FREE_FRACTION)
-        else:
-            spare_bytes = disk.free - free_bytes_min(disk.total)
-            allowed_bytes = min(self._size_bytes_max, size_bytes + spare_bytes)
-        return min(wanted_bytes, allowed_bytes) // _STEP_BYTES * _STEP_BYTES
 
 
 def _remove_staging(path: Path) -> None:

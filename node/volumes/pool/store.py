@@ -149,7 +149,10 @@ class ReplicaStore:
                 assert_never(command.action)
         volumes = await self._inspect(command.volumes)
         return ReplicaReport(
-            volumes, kept_volumes=tuple(filter(None, kept_keys)), paused_s=paused_s
+            volumes,
+            kept_volumes=tuple(filter(None, kept_keys)),
+            paused_s=paused_s,
+            pool_warning=self._pool.space_warning,
         )
 
     async def prepare_for_task(

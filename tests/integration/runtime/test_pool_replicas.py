@@ -20,7 +20,7 @@ from dray.errors import (
 )
 from dray.node.core.volumes import build_volume_request
 from dray.node.runtime.interface import VolumeRequest
-from dray.node.volumes.pool import blocking
+from dray.node.volumes.pool import blocking, grower
 from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.pool.pool import Pool
@@ -165,7 +165,11 @@ async def test_a_full_pool(tmp_path: Path) -> None:
         await run("fstrim", node.pool.root, check=False)
         assert (await asyncio.to_thread(image.stat)).st_blocks * 512 >= 256 * MIB
         free_bytes = await node.pool.ensure_space()
-        await run("fallocate", "-l", free_bytes - 40 * MIB, await node.locate() / "filler")
+        assert not node.pool.space_warning
+        await run("fallocate", "-l", free_bytes - 100 * MIB, await node.locate() / "early")
+        await node.pool.ensure_space()
+        assert (await node.do("SNAPSHOT", snapshot_id="s1")).pool_warning, "before anything fails"
+        await run("fallocate", "-l", 60 * MIB, await node.locate() / "filler")
         with pytest.raises(ResourceExhausted):
             await node.do("SNAPSHOT", snapshot_id="s2")
         with pytest.raises(ResourceExhausted):
@@ -175,6 +179,24 @@ async def test_a_full_pool(tmp_path: Path) -> None:
         restarted = Node(Pool(node.pool.directory, None, 512 * MIB, LOG), node.runtime)
         assert list_ids(await restarted.do("SNAPSHOT", snapshot_id="s2")) == ["s1", "s2"]
         assert (await asyncio.to_thread(image.stat)).st_blocks * 512 >= 512 * MIB
+
+
+async def test_the_pool_grows_without_the_daemon(tmp_path: Path) -> None:
+    """A fast writer takes more than the headroom after the daemon's loop has ended."""
+    async with open_node(tmp_path, size_bytes=2048 * MIB) as node:
+        await node.create()
+        image = node.pool.directory / "pool.img"
+        loop = asyncio.create_task(node.pool.run())
+        while not await asyncio.to_thread(grower.is_running, image):
+            await asyncio.sleep(0.01)
+        loop.cancel()
+        await asyncio.wait({loop})
+        assert (await asyncio.to_thread(image.stat)).st_size < 1200 * MIB
+        target = await node.locate() / "big"
+        await run("dd", "if=/dev/zero", f"of={target}", "bs=4M", "count=320", "oflag=direct")
+        status = await asyncio.to_thread(image.stat)
+        assert status.st_blocks * 512 >= status.st_size > 1280 * MIB, "it has no holes"
+    assert not await asyncio.to_thread(grower.is_running, image)
 
 
 async def test_writes_count_before_their_transaction_is_committed(tmp_path: Path) -> None:

@@ -1,0 +1,86 @@
+"""Runs the process that grows a pool's file, also while the node daemon is down or busy.
+
+It runs as `python -m dray.node.volumes.pool.grower FILE MOUNT_POINT [SIZE_BYTES_MAX]`, and holds
+the lock of a file beside the pool's. It exits when that file is removed or the pool is unmounted.
+It imports everything at its start, so an upgrade does not affect it. All functions block.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import sys
+import time
+from pathlib import Path
+from typing import IO, Final
+
+from dray.errors import DrayError
+from dray.node.guard.process import daemonize
+from dray.node.systemd_scope import start_detached
+from dray.node.volumes.pool.growth import grow
+
+__all__ = ["is_running", "start", "stop"]
+
+SYSTEMD_SCOPE_DESCRIPTION: Final = "dray: grows the storage pool, even if the node daemon is down"
+WRITE_BYTES_PER_S_MAX: Final = 8 * 1024**3  # at this rate, the free space lasts to the next poll
+POLL_INTERVAL_MIN_S: Final = 0.1
+POLL_INTERVAL_MAX_S: Final = 0.5
+STOP_TIMEOUT_S: Final = 10.0
+_STOP_POLL_INTERVAL_S: Final = 0.02
+_NICENESS: Final = -10  # it must keep up with writers that take all cores
+
+
+def start(file: Path, mount_point: Path, size_bytes_max: int | None) -> bool:
+    """Start a process in place of any other; return whether that succeeded."""
+    _get_lock_path(file).unlink(missing_ok=True)
+    limit = () if size_bytes_max is None else (str(size_bytes_max),)
+    module = "dray.node.volumes.pool.grower"
+    command = (sys.executable, "-P", "-m", module, str(file), str(mount_point), *limit)
+    return start_detached(command, "dray-pool", SYSTEMD_SCOPE_DESCRIPTION)
+
+
+def is_running(file: Path) -> bool:
+    """Return whether a process grows a pool's file."""
+    with contextlib.suppress(FileNotFoundError), _get_lock_path(file).open("rb") as lock:
+        return _is_locked(lock)
+    return False
+
+
+def stop(file: Path) -> None:
+    """Have the process exit, and wait for that: its polls would keep the pool from unmounting."""
+    deadline_at_s = time.monotonic() + STOP_TIMEOUT_S
+    with contextlib.suppress(FileNotFoundError), _get_lock_path(file).open("rb") as lock:
+        _get_lock_path(file).unlink()
+        while _is_locked(lock) and time.monotonic() < deadline_at_s:
+            time.sleep(_STOP_POLL_INTERVAL_S)
+
+
+def _get_lock_path(file: Path) -> Path:
+    return file.with_name("grower.lock")
+
+
+def _is_locked(lock: IO[bytes]) -> bool:
+    try:
+        fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    return False
+
+
+def main(file: Path, mount_point: Path, size_bytes_max: int | None) -> None:
+    """Daemonize, and keep the pool's headroom."""
+    lock = os.open(_get_lock_path(file), os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600)
+    fcntl.flock(lock, fcntl.LOCK_EX)
+    daemonize()
+    with contextlib.suppress(OSError):
+        os.setpriority(os.PRIO_PROCESS, 0, _NICENESS)
+    while os.fstat(lock).st_nlink and os.path.ismount(mount_point):
+        interval_s = POLL_INTERVAL_MAX_S
+        with contextlib.suppress(OSError, DrayError):  # the daemon meets it too, and reports it
+            interval_s = grow(file, mount_point, size_bytes_max).free_bytes / WRITE_BYTES_PER_S_MAX
+        time.sleep(min(max(interval_s, POLL_INTERVAL_MIN_S), POLL_INTERVAL_MAX_S))
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), Path(sys.argv[2]), int(sys.argv[3]) if sys.argv[3:] else None)
