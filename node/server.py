@@ -8,11 +8,12 @@ The supervisor restarts a loop that fails; no other loop depends on the state th
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import random
 import secrets
 from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -115,6 +116,7 @@ FAULT_POLL_INTERVAL_S = 1.0
 ETCD_PORTS = (2379, 2380, STORE_PORT, PEER_PORT)  # etcd's defaults and managed etcd's
 STORED_PEERS_TTL_S = 60.0  # how long stored peers count after a start, and until gossip knows any
 DNS_CLIENTS_DEBOUNCE_S = 0.01
+LAST_SNAPSHOTS_REQUEST_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,6 +278,7 @@ class _Node:
         self._config = config
         self._network_reconciler = NetworkReconciler(base.clock, base.log)
         self.is_stopping_containers = False
+        self._awaits_last_snapshots = False
         self._gossip = GossipService(
             GossipConfig(
                 GossipIdentity(
@@ -396,7 +399,7 @@ class _Node:
             base.clock,
             base.rng,
             base.log,
-            lambda life: _make_node_info(self._settings, self._identity, life, self._host_monitor),
+            self._describe_node,
             self._apply_config,
             self._relays.open,
             partial(rejoin, run_dir=self._settings.run_dir, log=base.log),
@@ -404,6 +407,10 @@ class _Node:
             self._upgrader.accept_order,
         )
         return Session(base.session_settings, parts, self._identity, self._config)
+
+    def _describe_node(self, life: int) -> NodeInfo:
+        info = _make_node_info(self._settings, self._identity, life, self._host_monitor)
+        return replace(info, awaits_last_snapshots=self._awaits_last_snapshots)
 
     def _make_proxy(self) -> ProxyConfigurator:
         def resolver() -> str:
@@ -519,7 +526,8 @@ class _Node:
         except asyncio.CancelledError:
             await self._drain_tasks()
             if (stop := await detect_host_shutdown()) is not None:
-                await self._stop_containers(stop)
+                # In a task that is not being cancelled, or Python 3.11.2 would raise no timeouts.
+                await asyncio.create_task(self._stop_containers(stop), name="host shutdown")
             raise
         finally:
             running.cancel()
@@ -583,16 +591,32 @@ class _Node:
             await self._gossip.leave()
 
     async def _stop_containers(self, stop: HostShutdownKind) -> None:
-        """Stop all containers gracefully; they start again after the host boots."""
+        """Stop all containers until the host boots, and send their last writes to replicas."""
         self._base.log.info("the host is shutting down: stopping its containers", reason=stop.name)
         self.is_stopping_containers = True
-        try:
-            async with extend_stop_timeout():
+        async with extend_stop_timeout():
+            try:
                 await self._agent.stop_all_containers()
-        except DrayError as error:
-            self._base.log.warning("not all containers were stopped", error=str(error))
-        if stop is HostShutdownKind.RESTART:
-            await self._session.announce_reboot()
+            except DrayError as error:
+                self._base.log.warning("not all containers were stopped", error=str(error))
+            # Not awaited to its end: a stalled disk would delay even its cancellation.
+            request = asyncio.create_task(self._request_last_snapshots(), name="last snapshots")
+            await asyncio.wait({request}, timeout=LAST_SNAPSHOTS_REQUEST_TIMEOUT_S)
+            request.cancel()
+            if stop is HostShutdownKind.RESTART:
+                await self._session.announce_reboot()
+            if behind := await self._replicas.last_snapshots.wait():
+                self._base.log.warning(
+                    "replicas may lack the last writes", volume=", ".join(behind)
+                )
+
+    async def _request_last_snapshots(self) -> None:
+        """Have the leader replicate the node's volumes now; it reads that in the next Hello."""
+        with contextlib.suppress(DrayError):  # a broken pool sends nothing
+            if names := await self._replicas.list_replicated():
+                self._replicas.last_snapshots.begin(names)
+                self._awaits_last_snapshots = True
+                await self._session.reconnect()
 
     async def _apply_config(self, config: NodeConfig) -> None:
         """Apply the stored configuration, or a new one from the leader."""

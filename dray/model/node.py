@@ -140,6 +140,8 @@ class NodeInfo:
             by the scheduler. Empty: the cluster issues none.
         engine_labels: Labels of its Docker Engine.
         wire_minor: Minor version of the wire that it speaks: filled in by the scheduler.
+        awaits_last_snapshots: Its host shuts down, its containers have stopped, and it waits for
+            its volumes to be replicated.
     """
 
     node_id: NodeId
@@ -156,6 +158,7 @@ class NodeInfo:
     authority_id: str = ""
     engine_labels: StringMap = ()
     wire_minor: int = 0
+    awaits_last_snapshots: bool = False
 
     @property
     def knows_placeholders(self) -> bool:

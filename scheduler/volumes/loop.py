@@ -29,7 +29,7 @@ from dray.scheduler.volumes.lease_sync import LeaseSync
 from dray.scheduler.volumes.node_cleanup import NodeCleanup
 from dray.scheduler.volumes.operations import Operations, Postponed
 from dray.scheduler.volumes.releases import resume_revert
-from dray.scheduler.volumes.rounds import run_round
+from dray.scheduler.volumes.rounds import find_due_time, run_round
 from dray.scheduler.volumes.term import Change, Term
 
 __all__ = ["ReplicationLoop"]
@@ -202,7 +202,7 @@ class ReplicationLoop:
                     health.holders.setdefault(node_id, HolderHealth()).is_synced = False
                     continue
                 wanted.add((group.key, group.node_id, node_id))
-                due_at_s = health.holders.get(node_id, HolderHealth()).due_at_s
+                due_at_s = find_due_time(view, group, health.holders.get(node_id, HolderHealth()))
                 if (
                     now_s >= due_at_s
                     and view.is_connected(node_id)

@@ -13,6 +13,7 @@ from dray.scheduler.volumes.connection import NodeConnection, transfer_snapshot
 from dray.scheduler.volumes.core.cleanup import keep_remnant
 from dray.scheduler.volumes.core.groups import GroupVolume, VolumeGroup
 from dray.scheduler.volumes.core.health import GroupHealth, HolderHealth
+from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.scheduler.volumes.core.snapshots import (
     find_in_report,
     find_replica,
@@ -21,10 +22,27 @@ from dray.scheduler.volumes.core.snapshots import (
 )
 from dray.scheduler.volumes.term import Term
 
-__all__ = ["run_round"]
+__all__ = ["find_due_time", "run_round"]
 
 RETRY_INTERVAL_MIN_S: Final = 2.0
 RETRY_INTERVAL_MAX_S: Final = 300.0
+SHUTDOWN_INTERVAL_S: Final = 1.0
+SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
+
+
+def find_due_time(view: ClusterView, group: VolumeGroup, holder: HolderHealth) -> float:
+    """Return when the next round to a holder starts.
+
+    Rounds follow each other while the group's host shuts down. One sends the last writes, and the
+    next shows the node, by its parent, that they have arrived.
+    """
+    node = view.observed.nodes.get(group.node_id)
+    is_urgent = node is not None and node.info is not None and node.info.awaits_last_snapshots
+    if not is_urgent or holder.failures >= SHUTDOWN_FAILURES_MAX:
+        return holder.due_at_s
+    if holder.taken_at_s is None:
+        return 0.0
+    return min(holder.due_at_s, holder.taken_at_s + SHUTDOWN_INTERVAL_S)
 
 
 async def run_round(

@@ -1342,6 +1342,7 @@ class NodeInfo(_message.Message):
     AUTHORITY_ID_FIELD_NUMBER: _builtins.int
     ENGINE_LABELS_FIELD_NUMBER: _builtins.int
     WIRE_MINOR_FIELD_NUMBER: _builtins.int
+    AWAITS_LAST_SNAPSHOTS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
     """Permanent id, made at the node's first start."""
     name: _builtins.str
@@ -1364,6 +1365,10 @@ class NodeInfo(_message.Message):
     """
     wire_minor: _builtins.int
     """Minor version of the wire that it speaks: filled in by the scheduler."""
+    awaits_last_snapshots: _builtins.bool
+    """Its host shuts down, its containers have stopped, and it waits for its volumes to be
+    replicated.
+    """
     @_builtins.property
     def platform(self) -> Global___Platform:
         """Its platform."""
@@ -1397,10 +1402,11 @@ class NodeInfo(_message.Message):
         authority_id: _builtins.str = ...,
         engine_labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
         wire_minor: _builtins.int = ...,
+        awaits_last_snapshots: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["capacity", b"capacity", "platform", b"platform"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "authority_id", b"authority_id", "boot_id", b"boot_id", "capacity", b"capacity", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "gossip_port", b"gossip_port", "labels", b"labels", "life", b"life", "name", b"name", "node_id", b"node_id", "platform", b"platform", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_address", b"advertise_address", "authority_id", b"authority_id", "awaits_last_snapshots", b"awaits_last_snapshots", "boot_id", b"boot_id", "capacity", b"capacity", "engine_labels", b"engine_labels", "engine_version", b"engine_version", "gossip_port", b"gossip_port", "labels", b"labels", "life", b"life", "name", b"name", "node_id", b"node_id", "platform", b"platform", "version", b"version", "wire_minor", b"wire_minor"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

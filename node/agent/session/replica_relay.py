@@ -67,13 +67,14 @@ class ReplicaRelay:
 
     async def _execute(self, command: ReplicaCommand) -> ReplicaReport:
         if command.action is not ReplicaAction.ASSIGN_LEASES:
-            return await self._store.execute(
-                command,
-                cluster_id=self._cluster_id,
-                opened_boottime_s=self._opened_boottime_s,
-                read=self._receive_snapshot,
-                write=self._send_piece,
-            )
+            with self._store.last_snapshots.observe(command):
+                return await self._store.execute(
+                    command,
+                    cluster_id=self._cluster_id,
+                    opened_boottime_s=self._opened_boottime_s,
+                    read=self._receive_snapshot,
+                    write=self._send_piece,
+                )
         if command.leases is None:
             raise InvalidRequest("the command has no leases")
         return ReplicaReport(leases=await self._fence.assign(command.leases))

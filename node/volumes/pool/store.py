@@ -37,6 +37,7 @@ from dray.node.volumes.pool.changes import lock_volumes
 from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
 from dray.node.volumes.pool.instant import snapshot_together
+from dray.node.volumes.pool.last_snapshots import LastSnapshots
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.replacement import Replacements
 from dray.node.volumes.pool.snapshots import SUBVOLUME, SnapshotRecord, Snapshots
@@ -47,10 +48,15 @@ __all__ = ["ReplicaStore"]
 
 RECOVERY_RETRY_INTERVAL_S: Final = 5.0
 DEFAULT_SUFFIX: Final = "kept"
+_RELEASE_PREFIX: Final = "release-"  # of snapshots from before a deployment, which are not sent
 
 
 class ReplicaStore:
-    """A node's replicated volumes and their snapshots."""
+    """A node's replicated volumes and their snapshots.
+
+    Attributes:
+        last_snapshots: Must observe the commands that are executed.
+    """
 
     def __init__(
         self,
@@ -74,6 +80,7 @@ class ReplicaStore:
         self._snapshots = Snapshots(pool)
         self._replacements = Replacements(pool, runtime)
         self._conversions = Conversions(pool, runtime)
+        self.last_snapshots = LastSnapshots(clock)
 
     async def run(self) -> None:
         """Finish or undo the changes that a crash or a failure has interrupted, until cancelled."""
@@ -154,6 +161,19 @@ class ReplicaStore:
             paused_s=paused_s,
             pool_warning=self._pool.space_warning,
         )
+
+    async def list_replicated(self) -> list[str]:
+        """Return the writable volumes of which a snapshot was taken for a holder."""
+        if not await self._pool.open():
+            return []
+        return [
+            name
+            for name in await call(os.listdir, self._pool.root / "volumes")
+            if any(
+                not snapshot_id.startswith(_RELEASE_PREFIX)
+                for snapshot_id in await self._snapshots.read_records(name)
+            )
+        ]
 
     async def prepare_for_task(
         self,

@@ -1,4 +1,4 @@
-"""A round does not take a deleted volume for a plain one."""
+"""A round does not take a deleted volume for a plain one, and hurries at a shutdown."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from dray.model import VolumeSpec
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.volumes.core.groups import GroupVolume, VolumeGroup
-from dray.scheduler.volumes.core.health import GroupHealth
-from dray.scheduler.volumes.rounds import run_round
+from dray.scheduler.volumes.core.health import GroupHealth, HolderHealth
+from dray.scheduler.volumes.rounds import find_due_time, run_round
 from tests.builders import node_id
 
 PIN = VolumePin("shop", "shop_data", node_id(1), replication=VolumeReplication(is_pooled=True))
@@ -43,3 +43,21 @@ async def test_only_an_existing_volume_is_converted_again(exists):
     with pytest.raises(FailedPrecondition, match="dray volume recover shop/data"):
         await run_round(term, GROUP, node_id(2), GroupHealth(), print)
     assert states == ([VolumeReplication()] if exists else [])
+
+
+@pytest.mark.parametrize(
+    ("is_shutting_down", "taken_at_s", "failures", "due_at_s"),
+    [
+        (False, 10, 0, 70),
+        (True, 10, 0, 11),
+        (True, 10, 2, 11),
+        (True, None, 1, 0),
+        (True, 10, 3, 70),
+    ],
+)
+def test_rounds_are_due_at_once_at_a_shutdown(is_shutting_down, taken_at_s, failures, due_at_s):
+    """A holder that keeps failing has its back-off, or it would be replaced within seconds."""
+    node = SimpleNamespace(info=SimpleNamespace(awaits_last_snapshots=is_shutting_down))
+    view = SimpleNamespace(observed=SimpleNamespace(nodes={node_id(1): node}))
+    holder = HolderHealth(taken_at_s, failures=failures, due_at_s=70)
+    assert find_due_time(view, GROUP, holder) == due_at_s
