@@ -82,6 +82,7 @@ GROUPS: Final = {
         (
             "unit/scheduler/volumes",
             "unit/scheduler/api/test_volume_*.py",
+            "unit/scheduler/api/test_ownership.py",
             "unit/scheduler/planning/**/test_*data*.py",
             "unit/scheduler/planning/**/test_*volume*.py",
             "unit/scheduler/planning/**/test_*users*.py",
