@@ -84,9 +84,9 @@ def create_etcd_from_database(
 def _increment_generation(
     layout: HostLayout, name: str, address: str, above: int, is_new_instance: bool
 ) -> int:
-    from dray.host.store.instance import record_instance
     from dray.scheduler.init import increment_generation
     from dray.scheduler.store.etcd import EtcdStore
+    from dray.scheduler.volumes.backups.instance import record_instance
 
     async def update(url: str) -> int:
         store = EtcdStore([parse_service_urls(url)[0].address], layout.etcd_tls_files.read())

@@ -226,6 +226,16 @@ def test_a_backup_is_suspect_if_it_is_empty_or_below_a_third(size, expected, ver
     assert bool(describe_shrinkage(tags)) is (verdict and bool(expected))
 
 
+def test_the_warning_has_both_sizes_and_the_next_command():
+    """The sizes are rounded."""
+    warning = describe_shrinkage(parse_tags(backup(1, size=1_023, expected=2**50).tags))
+    assert "has only 1023 B, but earlier ones had 1024 TiB" in warning
+    assert warning.endswith("`dray volume backup --accept-size shop/data`")
+    assert "is empty, but earlier ones had 1 KiB" in describe_shrinkage(
+        {"size": "0", "expected": "1024"}
+    )
+
+
 def test_a_backup_is_compared_with_the_last_good_ones_since_a_size_was_accepted():
     """Those of other volumes and of a rehearsal do not count; those of an ancestor do."""
 
@@ -282,7 +292,7 @@ def test_backups_that_fail_verification_do_not_displace_earlier_ones():
     assert expire(snapshots, 1, doubted_since_unix_s=4, verified_backup_id="data1") == [
         *("data2", "data4")
     ]
-    assert expire(snapshots, 1, verifications=RunHistory(2)) == ["data1", "data3", "data4"]
+    assert expire(snapshots, 1, verifications=RunHistory(3)) == ["data1", "data2", "data4"]
     assert expire(snapshots, 3, verifications=RunHistory(2), verified_backup_id="x") == [
         *("data1", "data2")
     ]
