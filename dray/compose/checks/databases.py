@@ -50,7 +50,7 @@ _SERVER_PROGRAMS: Final = frozenset(
     {
         *("clickhouse-server", "elasticsearch", "etcd", "mariadbd", "mariadbd-safe", "mongod"),
         *("mysqld", "mysqld_safe", "opensearch", "postgres", "postmaster", "rabbitmq-server"),
-        *("redis-server", "sqlservr", "valkey-server"),
+        *("patroni", "redis-server", "sqlservr", "valkey-server"),
     }
 )
 _NO_SERVER_OPTIONS: Final = frozenset({"--help", "--sentinel", "--version", "-V"})
@@ -58,7 +58,7 @@ _COMMAND_SEPARATOR: Final = re.compile(r"[;&|\n]")
 # The words that may come before a command's program: shells, wrappers and variables.
 _LAUNCHER: Final = re.compile(
     r"(?:(?:\S*/)?(?:(?:ba|a|da)?sh(?: -\w+)*|exec|env|tini|dumb-init|--|\S*entrypoint\S*"
-    r"|(?:gosu|su-exec) \S+) |\w+=\S* )*"
+    r"|python3?|(?:gosu|su-exec) \S+) |\w+=\S* )*"
 )
 
 

@@ -58,6 +58,7 @@ def scaled(replicas):
             "image: mine, command: [sh, -ec, 'init; A=1 exec gosu postgres /bin/postgres']",
             "database",
         ),
+        ("image: mine, command: python3 /bin/patroni /patroni.yml", "database"),
         ("image: mine", "image mine"),
         ("image: postgres, command: psql -U postgres", ""),
         ("image: postgres, command: [sh, -c, 'pg_dump postgres | gzip']", ""),
