@@ -2,15 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import dataclasses
 import enum
+import tempfile
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any
 
+from dray.daemon.log import get_logger
 from dray.model import StoreRevision
 from dray.node.agent.disk import disk_format as stored
+from dray.node.fence.files import read_state
 from dray.node.runtime.docker.core.answers import container_from_inspect
+from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
+from dray.node.volumes.pool.records import read_owner
+from dray.node.volumes.pool.snapshots import Snapshots
 from dray.scheduler.store.core.codec import decode
 from dray.scheduler.store.interface import Item
 
@@ -37,9 +45,29 @@ def read(kept: Mapping[str, Any]) -> dict[str, Any]:
         for name, text in node["files"].items():
             if name in _FILES:
                 found[f"host{index}/{name}"] = plain(_FILES[name](text.encode()))
+        for name, value in _read_volume_files(node["files"]).items():
+            found[f"host{index}/{name}"] = plain(value)
         for number, answer in enumerate(node["containers"], start=1):
             found[f"host{index}/container{number}"] = plain(container_from_inspect(answer))
     return found
+
+
+def _read_volume_files(files: Mapping[str, str]) -> dict[str, Any]:
+    """Read a node's leases and pool records from a directory, so that their paths count too."""
+    with tempfile.TemporaryDirectory() as scratch:
+        data_dir = Path(scratch)
+        for name, text in files.items():
+            (data_dir / name).parent.mkdir(parents=True, exist_ok=True)
+            (data_dir / name).write_text(text)
+        values: dict[str, Any] = {"leases": read_state(data_dir)}
+        pool = Pool(data_dir / POOL_DIRECTORY, None, None, get_logger("pool"))
+        for owner in data_dir.glob("pool/mount/owners/*"):
+            pool.get_subvolume(owner.name).mkdir(parents=True)
+            values[f"owners/{owner.name}"] = read_owner(pool, owner.name)
+        for volume in data_dir.glob("pool/mount/snapshots/*"):
+            records = asyncio.run(Snapshots(pool).read_records(volume.name))
+            values[f"snapshots/{volume.name}"] = records
+        return values
 
 
 def plain(value: Any) -> Any:
@@ -53,7 +81,9 @@ def plain(value: Any) -> Any:
         return value.hex()
     if isinstance(value, Mapping):
         return {str(plain(key)): plain(each) for key, each in value.items()}
-    if isinstance(value, tuple | list | frozenset | set):
+    if isinstance(value, frozenset | set):
+        return sorted((plain(each) for each in value), key=repr)
+    if isinstance(value, tuple | list):
         return [plain(each) for each in value]
     return value
 

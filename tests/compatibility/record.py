@@ -8,6 +8,7 @@ Run it at the commit of the release, as root; the folder is `tests/compatibility
 
 from __future__ import annotations
 
+import base64
 import json
 import sys
 import tempfile
@@ -15,11 +16,13 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from tests.compatibility import reading, surface
+from tests.compatibility import reading, surface, volumes
 from tests.compatibility.shop import SHOP
 from tests.e2e.cluster import Cluster, cluster_on
+from tests.git_remotes import PASSWORD, GitRemote
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
+from tests.lab.releases import CHECKOUT
 
 # For the records of jobs, routes, autoscaling and bind mounts.
 _EXTRAS: Final = f"""
@@ -38,6 +41,16 @@ services:
     deploy: {{mode: replicated-job}}
     x-dray: {{schedule: "0 3 * * *"}}
 """
+_GIT_SERVER: Final = """
+import pathlib, signal, sys
+from tests.git_remotes import serve_https
+root = pathlib.Path(sys.argv[1])
+with serve_https(root) as (url, certificate):
+    (root / "ca.pem").write_text(certificate)
+    (root / "url").write_text(url)
+    signal.pause()
+"""
+_POOL_RECORDS: Final = ("pool/mount/owners/*", "pool/mount/snapshots/*/*/record.json")
 
 
 def main(folder: Path) -> None:
@@ -56,16 +69,21 @@ def main(folder: Path) -> None:
             cluster_on(lab, etcd, [first], lab.hosts) as cluster,
         ):
             _use(cluster)
+            _use_sync(cluster)
+            _use_volumes(cluster)
             stored = json.loads(_etcdctl(cluster, "get", "--prefix", "/dray/", "-w", "json"))
             nodes = [_node(cluster, index) for index in (1, 2)]
     kept = {"store": [[each["key"], each["value"]] for each in stored["kvs"]], "nodes": nodes}
     _write(folder / "stored.json", json.dumps(kept))
     rows = _lines(reading.read(kept).items())
     _write(folder / "read.json", f"{{\n{rows}\n}}")
+    values = b"".join(base64.b64decode(value) for _, value in kept["store"])
+    for path in (scratch, lab.directory, CHECKOUT):
+        assert str(path).encode() not in values + json.dumps(nodes).encode(), f"{path} is stored"
 
 
 def _use(cluster: Cluster) -> None:
-    """Bring every kind of record about."""
+    """Store the records of projects, jobs, nodes and alerts."""
     cluster.up(SHOP, "--timeout", "90s")
     cluster.dray("scale", "shop/web=2", "--timeout", "60s")
     cluster.dray("node", "label", "host2", "disk=ssd")
@@ -75,6 +93,43 @@ def _use(cluster: Cluster) -> None:
     cluster.try_dray("up", "-p", "broken", "-f", _broken(cluster), "--timeout", "5s")
     cluster.up("name: gone\nservices: {a: {image: dray-test/web:1}}", "--timeout", "60s")
     cluster.dray("down", "-p", "gone", "--timeout", "60s")
+    webhook = f"http://{cluster.lab.host(1).address}:8080/"  # the shop
+    cluster.dray("alert", "add", webhook, "--name", "hook", "-p", "extras", "--no-logs")
+    cluster.dray("alert", "silence", "broken/a", "--for", "2h")
+
+
+def _use_sync(cluster: Cluster) -> None:
+    """Deploy a project from a git server beside the scheduler."""
+    root = cluster.lab.directory / "git"
+    root.mkdir()
+    compose = "services: {web: {image: dray-test/web:1}}"
+    GitRemote(root / "synced").commit({"compose.yaml": compose})
+    (root / "password").write_text(PASSWORD)
+    server = cluster.lab.host(1).popen([sys.executable, "-c", _GIT_SERVER, root], cwd=CHECKOUT)
+    try:
+        cluster.wait((root / "url").exists, "the git server listens")
+        login = ("--username", "git", "--password-file", str(root / "password"))
+        url = f"{(root / 'url').read_text()}/synced"
+        cluster.dray("sync", "add", url, "--git-ca", str(root / "ca.pem"), *login, *volumes.WAIT)
+        cluster.dray("sync", "pause", "synced")
+    finally:
+        server.end()
+
+
+def _use_volumes(cluster: Cluster) -> None:
+    """Leave a volume with leases, a promotion and a verified backup, and an unfinished revert."""
+    volumes.add_backup_target(cluster)
+    volumes.deploy_bank(cluster)
+    volumes.deploy_ledger(cluster, 1)
+    for node in ("host1", "host2"):
+        volumes.move_bank(cluster, node)
+    cluster.dray("exec", "bank/db", "sh", "-c", "echo saved >/data/word")
+    cluster.dray("volume", "backup", "bank/data")
+    cluster.dray("volume", "verify", "bank/data")
+    volumes.wait_for_replica(cluster, "ledger")
+    volumes.deploy_ledger(cluster, 2)
+    volumes.wait_for_replica(cluster, "bank", is_armed=True)
+    volumes.interrupt_revert(cluster, {})
 
 
 def _broken(cluster: Cluster) -> str:
@@ -94,6 +149,10 @@ def _node(cluster: Cluster, index: int) -> dict[str, Any]:
     host = cluster.lab.host(index)
     folder = host.outside_path("/var/lib/dray/node")
     files = {path.name: path.read_text() for path in sorted(folder.glob("*.json"))}
+    # The pool is mounted only inside the host. One with only replicas has no owners.
+    script = f"cd /var/lib/dray/node && grep -H '' {' '.join(_POOL_RECORDS)}"
+    lines = host.exec(["sh", "-c", script], check=False).stdout.splitlines()
+    files.update(line.split(":", 1) for line in lines)
     wanted = ("Id", "Name", "State", "Image", "NetworkSettings")
     containers = [
         {name: each.attrs[name] for name in wanted}
