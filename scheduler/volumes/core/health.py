@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -13,7 +13,12 @@ from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
-from dray.scheduler.volumes.core.groups import GroupVolume, ServiceImage, VolumeGroup
+from dray.scheduler.volumes.core.groups import (
+    GroupVolume,
+    ServiceImage,
+    VolumeGroup,
+    list_group_images,
+)
 from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.scheduler.volumes.core.promotion import (
     explain_anonymous_data,
@@ -201,6 +206,24 @@ def _explain_lasting_obstacle(
     return explain_no_failover(view, group, dict.fromkeys(ages_s, -WRITE_LEASE_S))  # any age
 
 
+def _explain_missing_image(
+    view: ClusterView,
+    group: VolumeGroup,
+    holders: Iterable[NodeId],
+    checks: Mapping[NodeId, ImageCheck] | None,
+) -> str:
+    """Return a holder that may lack an image; a failover takes the newest replica regardless."""
+    if checks is None:
+        problem = group.volumes[0].state.problem
+        return problem.removeprefix(f"{_NO_IMAGE}: ") if problem.startswith(_NO_IMAGE) else ""
+    images = list_group_images(view.snapshot, group)
+    for node_id in filter(view.is_connected, holders):
+        check = checks.get(node_id, ImageCheck())
+        if node_id in group.holders and (check.failure or check.images != images):
+            return f"{view.name_of(node_id)} {check.failure or 'has yet to pull the images'}"
+    return ""
+
+
 def describe_problem_change(volume: GroupVolume, problem: str) -> EventDraft | None:
     """Return the event for a volume's new problem; None: at most its numbers have changed."""
     name = volume.display_name
@@ -214,15 +237,25 @@ def describe_problem_change(volume: GroupVolume, problem: str) -> EventDraft | N
 
 
 def describe_volumes(
-    view: ClusterView, group: VolumeGroup, ages_s: Mapping[NodeId, float], activity: str
+    view: ClusterView,
+    group: VolumeGroup,
+    ages_s: Mapping[NodeId, float],
+    activity: str,
+    image_checks: Mapping[NodeId, ImageCheck] | None = None,
 ) -> Iterator[ReplicatedVolume]:
-    """Yield a group's volumes for users; `ages_s` has the ages of the known replicas."""
+    """Yield a group's volumes for users.
+
+    Args:
+        view: The cluster.
+        group: The group.
+        ages_s: The ages of the known replicas, by holder.
+        activity: What is being done with it.
+        image_checks: By holder; None: only a failure that is the stored problem counts.
+    """
     obstacle = ""
     if group.loss_max_s:
-        problem = group.volumes[0].state.problem
-        obstacle = explain_no_failover(view, group, ages_s) or (
-            problem.removeprefix(f"{_NO_IMAGE}: ") if problem.startswith(_NO_IMAGE) else ""
-        )
+        obstacle = explain_no_failover(view, group, ages_s)
+        obstacle = obstacle or _explain_missing_image(view, group, ages_s, image_checks)
     for volume in group.volumes:
         yield ReplicatedVolume(
             volume.pin.project,

@@ -17,7 +17,7 @@ from dray.model import Availability, Mount, MountKind, NodeCondition, SlotKey
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.volumes.core.drains import list_movable_volumes
-from dray.scheduler.volumes.core.groups import list_groups
+from dray.scheduler.volumes.core.groups import list_group_images, list_groups
 from dray.scheduler.volumes.core.health import (
     GroupHealth,
     HolderHealth,
@@ -336,3 +336,14 @@ def test_no_failover_is_promised_to_a_node_without_the_image() -> None:
     problem = problem_of(protected(), image_checks={N2: ImageCheck((), "cannot pull db", 1)})
     volume = describe(with_state(protected(), problem=problem))
     assert (volume.is_failover_armed, volume.failover_obstacle) == (False, "n2 cannot pull db")
+
+
+def test_no_failover_is_promised_before_the_holder_has_pulled_the_images() -> None:
+    """A deployment would otherwise end before the pull has failed."""
+    view = protected()
+    images = list_group_images(view.snapshot, group_of(view))
+    obstacles = [
+        next(describe_volumes(view, group_of(view), {N2: 5.0}, "", checks)).failover_obstacle
+        for checks in ({}, {N2: ImageCheck(images, "cannot pull db")}, {N2: ImageCheck(images)})
+    ]
+    assert obstacles == ["n2 has yet to pull the images", "n2 cannot pull db", ""]
