@@ -567,8 +567,8 @@ class Server:
         self._add_syncs(supervisor, term)
         self._add_upgrades(supervisor, parts, term, streams)
         assert self._api is not None
-        supervisor.add("volume backups", partial(self._api.backups.run_schedule, term.fence))
-        supervisor.add("replication", partial(self._api.replication.run, term.fence, term.epoch))
+        for name, loop in self._api.volumes.begin_term(term.fence, term.epoch).items():
+            supervisor.add(name, loop)
         supervisor.add("problems", partial(self._api.alerts.run, term.fence))
         environment = self._api.syncs.environment
         images = ImageCleanup(environment, self._settings.image_cleanup_percent)

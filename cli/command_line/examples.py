@@ -113,6 +113,7 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
         "dray volume recover shop/pgdata": "use a replica, or start empty if there is none",
         "dray volume recover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume",
     },
+    "volume cancel": {"dray volume cancel shop/pgdata": "end its operation, if that is stuck"},
     "volume rm": {"dray volume rm shop/cache": "delete a volume and its data"},
     "system df": {"dray system df": "show disk usage on all nodes"},
     "system prune": {"dray system prune --all n1": "free disk space on n1"},

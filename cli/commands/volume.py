@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["add_arguments", "run"]
 
 _VOLUME_METAVAR = "PROJECT/VOLUME"
-_BACKUP_TARGET_OPTIONS = ("backup_target", "at", "into", "discard_present_data")
+_BACKUP_TARGET_OPTIONS = ("backup_target", "at", "into", "discard_present_data", "accept_size")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -66,6 +66,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     replacement.add_argument(
         "--empty", action="store_true", help="start empty, as a volume without replicas does"
     )
+    cancel = actions.add_parser("cancel", help="end the move, restore or backup of a volume")
+    cancel.add_argument("volume", metavar=_VOLUME_METAVAR)
     remove = actions.add_parser("rm", help="remove volumes with their data")
     remove.add_argument("volumes", nargs="+", metavar=_VOLUME_METAVAR)
     for action in (restore, fork, recover, remove):
@@ -91,6 +93,11 @@ def _add_backup_actions(actions: Any) -> tuple[argparse.ArgumentParser, argparse
         nargs="?",
         metavar="FILE",
         help="write this new tar archive instead of using a backup target; stop writers first",
+    )
+    save.add_argument(
+        "--accept-size",
+        action="store_true",
+        help="the volume has really shrunk: let its earlier, larger backups expire",
     )
     listing = actions.add_parser("backups", help="list the backups that a backup target has")
     listing.add_argument("volume", metavar="PROJECT[/VOLUME]")
@@ -151,6 +158,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         return asyncio.run(
             recover_volume(args, context, lambda text: require_confirmation(args, context, text))
         )
+    if args.action == "cancel":
+        from dray.cli.storage.operations import cancel_operation
+
+        return asyncio.run(cancel_operation(args.volume, context))
     if args.action == "fork":
         from dray.cli.storage.snapshots import fork_volume
 
@@ -397,21 +408,12 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
 
 
 async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
-    """Copy the volume, verify it, record the move, and only then remove the old copy."""
-    import dataclasses
-
-    from dray.cli.connection import open_client
+    from dray.cli.connection import open_client, print_warnings
     from dray.cli.console.transfer import TransferDisplay
-    from dray.cli.storage.core import (
-        find_companion_volumes,
-        find_volumes_by_name,
-        volume_display_name,
-    )
+    from dray.cli.storage.core import find_companion_volumes, volume_display_name
     from dray.cli.storage.inventory import fetch_inventory
+    from dray.cli.storage.operations import note_if_interrupted
     from dray.cli.storage.replicas import find_replicated_volume, move_replicated_volume
-    from dray.cli.storage.volume_copies import copy_volume, remove_volume_copy
-    from dray.client import Write
-    from dray.errors import FailedPrecondition
 
     async with open_client(context) as client:
         if replicated := await find_replicated_volume(client, args.volume):
@@ -419,34 +421,17 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
         source, volume = await _find_one_volume(client, context, args, args.volume, is_sure=True)
         if not volume.project:
             raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")
-        where = (volume.project, volume.name, args.target)
-        await client.move_volume(*where, Write(dry_run=True))  # refused before anything stops
-        if volume.users:
-            raise FailedPrecondition(
-                f"{', '.join(volume.users)} uses {args.volume}", hint="stop it first: `dray stop`"
-            )
-        on_target = await fetch_inventory(client, [args.target])
-        if on_target.skipped_node_messages or find_volumes_by_name(
-            volume.name, on_target.storage_by_node
-        ):
-            reason = (
-                "; ".join(on_target.skipped_node_messages)
-                or f"{args.target} has a volume of this name already"
-            )
-            raise FailedPrecondition(reason, hint="see `dray volume ls`")
         on_source = (await fetch_inventory(client, [source.node])).storage_by_node.values()
         left = [other for storage in on_source for other in find_companion_volumes(volume, storage)]
-        target = dataclasses.replace(source, node=args.target)
-        with TransferDisplay(context, args.volume) as display:
-            await copy_volume(client, source, target, display.show)
-        try:
-            await client.move_volume(*where)
-        except FailedPrecondition:  # a job has begun; after any other error it may have moved
-            await remove_volume_copy(client, target)
-            raise
-        print(f"{args.volume} is on {args.target} now", file=context.out, flush=True)
-        if problem := await remove_volume_copy(client, source):
-            context.warn(f"warning: the old copy stays on {source.node}: {problem}")
+        replies = client.transfer_volume(
+            volume.project, volume.name, args.target, source_node=source.node
+        )
+        name = volume_display_name(volume)
+        with note_if_interrupted(context, name), TransferDisplay(context, name) as display:
+            async for reply in replies:
+                display.show(reply.progress)
+    print(f"{args.volume} is on {args.target} now", file=context.out, flush=True)
+    print_warnings(context, reply.header)
     for name in map(volume_display_name, left):
         context.warn(
             f"warning: its service also needs {name}, which is still on {source.node}: "

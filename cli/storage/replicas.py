@@ -10,6 +10,7 @@ from dray.cli.command_line.arguments import DEFAULT_WAIT_TIMEOUT
 from dray.cli.console.transfer import TransferDisplay
 from dray.cli.exit_status import ExitCode
 from dray.cli.storage.inventory import fetch_replicated_volumes
+from dray.cli.storage.operations import note_if_interrupted
 from dray.cli.views.replicas import format_loss
 from dray.cli.wait.converged import wait_and_report_outcome
 from dray.client import Write
@@ -100,7 +101,8 @@ async def _promote(
         volume.project, volume.name, write, node=node, is_recovery=is_recovery
     )
     result = None
-    with TransferDisplay(context, f"{volume.project}/{volume.volume}") as display:
+    name = f"{volume.project}/{volume.volume}"
+    with note_if_interrupted(context, name), TransferDisplay(context, name) as display:
         async with contextlib.aclosing(responses):
             async for response in responses:
                 display.show(response.progress)

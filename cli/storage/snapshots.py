@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterable
 from dray.cli.connection import open_client, print_warnings
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.storage.operations import note_if_interrupted
 from dray.client import Client, Write
-from dray.errors import DrayError, ErrorCode, PeerMisbehaved
+from dray.errors import DrayError, PeerMisbehaved
 from dray.units import format_duration
 from dray.views import RevertProjectDataResponse
 
@@ -41,11 +42,8 @@ async def fork_volume(
                 f"Replace {name} by a copy of {args.volume}? Its present data is kept on "
                 f"{plan.previous_node}."
             )
-        try:
+        with note_if_interrupted(context, name):
             [result] = [reply async for reply in client.fork_volume(project, volume, source=source)]
-        except asyncio.CancelledError:
-            context.warn(f"stopped waiting; `dray events` shows whether {name} was forked")
-            raise
     print(f"{name} on {result.node} is a copy of {args.volume} now", file=context.out)
     _print_kept(context, result.kept_volumes)
     if result.previous_node not in ("", result.node):
@@ -77,7 +75,7 @@ async def revert_with_data(
         context.warn(f"stopped waiting; {next_step}")
         raise
     except DrayError as error:
-        if error.retryable or error.code is ErrorCode.UNAVAILABLE or not error.hint:
+        if error.retryable or not error.hint:
             error.hint = next_step
         raise
     if result is None or not result.is_finished:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import asyncio
 import math
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass, replace
@@ -11,6 +12,7 @@ from dray.cli.connection import open_client, print_warnings
 from dray.cli.console.transfer import TransferDisplay
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.storage.operations import note_if_interrupted
 from dray.cli.views.backups import BackupsView, format_backup, format_saved
 from dray.client import Client, Write
 from dray.clock import SystemClock
@@ -39,7 +41,7 @@ async def run_backup_action(
                 reply = await client.list_backups(project, volume, target=args.backup_target)
                 context.print_result(BackupsView(project, reply.backups, SystemClock().unix_s()))
             case "backup":
-                await _back_up(client, context, project, volume, args.backup_target)
+                await _back_up(client, context, project, volume, args)
             case "verify":
                 await _verify(client, context, project, volume, selection)
             case _:
@@ -55,10 +57,13 @@ def _parse_selection(args: argparse.Namespace) -> BackupSelection:
 
 
 async def _back_up(
-    client: Client, context: Context, project: str, volume: str, target: str
+    client: Client, context: Context, project: str, volume: str, args: argparse.Namespace
 ) -> None:
-    with TransferDisplay(context, f"{project}/{volume}") as display:
-        async for reply in client.back_up_volume(project, volume, target=target):
+    subject = f"{project}/{volume}"
+    with note_if_interrupted(context, subject), TransferDisplay(context, subject) as display:
+        async for reply in client.back_up_volume(
+            project, volume, target=args.backup_target, accept_size=args.accept_size
+        ):
             display.show(reply.progress)
             if (saved := reply.saved) is not None:
                 name = f"{project}/{saved.backup.volume}"
@@ -70,7 +75,8 @@ async def _back_up(
 async def _verify(
     client: Client, context: Context, project: str, volume: str, selection: BackupSelection
 ) -> None:
-    with TransferDisplay(context, f"{project}/{volume}") as display:
+    subject = f"{project}/{volume}"
+    with note_if_interrupted(context, subject), TransferDisplay(context, subject) as display:
         async for reply in client.verify_backup(project, volume, selection):
             display.show(reply.progress)
             if reply.backup is not None:
@@ -137,9 +143,9 @@ async def _restore(
     for index, restore in enumerate(restores):
         try:
             reply = await _run_restore(client, context, restore, args.discard_present_data)
-        except DrayError:
-            if index:
-                left = ", ".join(other.name for other in restores[index:])
+        except (DrayError, asyncio.CancelledError) as error:
+            first = index if isinstance(error, DrayError) else index + 1  # Ctrl-C lets it finish
+            if first and (left := ", ".join(other.name for other in restores[first:])):
                 context.warn(f"warning: not restored: {left}; do not start their services yet")
             raise
     print_warnings(context, reply.header)
@@ -183,7 +189,10 @@ async def _run_restore(
 ) -> RestoreVolumeResponse:
     """Run a restore, and return its last response."""
     last = RestoreVolumeResponse()
-    with TransferDisplay(context, restore.name) as display:
+    with (
+        note_if_interrupted(context, restore.name),
+        TransferDisplay(context, restore.name) as display,
+    ):
         async for last in restore.call(client, Write(), discard_old_data=discard_old_data):
             display.show(last.progress)
             if last.saved is not None:

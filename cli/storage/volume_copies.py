@@ -1,4 +1,4 @@
-"""Backs up a volume to a local file, restores it from one, and copies it between nodes.
+"""Backs up a volume to a local file, and restores it from one.
 
 A copy is verified against manifests, which nodes read from their file systems and not from the
 archive that carries the files.
@@ -11,7 +11,7 @@ import contextlib
 import dataclasses
 import secrets
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
@@ -24,12 +24,11 @@ from dray.cli.storage.backup_files import (
     read_manifest_entries,
 )
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest
-from dray.views import CopyOptions, StorageRemoval, TaskTarget, TransferProgress
+from dray.views import CopyOptions, TaskTarget
 from dray.volume_archive.entries import (
     MANIFEST_HEADER,
     FileEntry,
     describe_manifest_difference,
-    display_path,
 )
 
 if TYPE_CHECKING:
@@ -39,15 +38,12 @@ if TYPE_CHECKING:
 __all__ = [
     "back_up_volume",
     "check_node_supports_manifests",
-    "copy_volume",
-    "remove_volume_copy",
     "restore_volume",
     "verify_backup_file",
 ]
 
 CHUNK_BYTES: Final = 1_048_576
 _VOLUME_CONTENT_PATH: Final = "/."  # of the volume, without a directory around it
-_UNDELETABLE_FILE_FLAGS: Final = frozenset({"schg", "sappnd"})  # immutable, append only
 
 
 def verify_backup_file(path: Path) -> BackupInfo:
@@ -154,95 +150,6 @@ async def restore_volume(client: Client, volume: VolumeTarget, path: Path) -> No
                 yield piece
 
     await client.copy_to_task(_replace_copy_options(volume), pieces())
-
-
-async def copy_volume(
-    client: Client,
-    source: VolumeTarget,
-    target: VolumeTarget,
-    on_progress: Callable[[TransferProgress], None] = lambda _: None,
-) -> None:
-    """Copy a volume that nothing uses to a node that lacks it, and compare both.
-
-    Raises:
-        DrayError: It broke off, or the copy differs. The source is not changed.
-    """
-    await check_node_supports_manifests(client, source)
-    await check_node_supports_manifests(client, target)
-    hint = f"if a copy is left, run `dray volume rm {target.name} --node {target.node}`"
-    # After a failure here the node removes what it has created. What else is there may be the copy
-    # of another move, whose source is about to go.
-    try:
-        await _transfer_volume(client, source, target, on_progress)
-    except DrayError as error:
-        error.hint = f"the volume stays on {source.node}; {hint if error.retryable else error.hint}"
-        error.hint = error.hint.removesuffix("; ")
-        raise
-    try:
-        on_progress(TransferProgress("comparing both copies"))
-        await _verify_copy(client, source, target)
-    except BaseException as error:
-        if await remove_volume_copy(client, target) and isinstance(error, DrayError):
-            error.hint = f"the volume stays on {source.node}; {hint}"
-        raise
-
-
-async def _transfer_volume(
-    client: Client,
-    source: VolumeTarget,
-    target: VolumeTarget,
-    on_progress: Callable[[TransferProgress], None],
-) -> None:
-    """Copy inside the cluster; with managers of an earlier release, through this process."""
-    try:
-        async for reply in client.copy_volume(
-            source.project, source.name, source.node, target.node
-        ):
-            on_progress(reply.progress)
-    except DrayError as error:
-        if error.code is not ErrorCode.UNIMPLEMENTED:
-            raise
-        reading = client.copy_from_task(_archive_copy_options(source))
-        async with contextlib.aclosing(reading) as archive:
-            new = dataclasses.replace(target, is_new=True)
-            await client.copy_to_task(_replace_copy_options(new), archive)
-
-
-async def _verify_copy(client: Client, source: VolumeTarget, target: VolumeTarget) -> None:
-    with tempfile.TemporaryFile() as original, tempfile.TemporaryFile() as copied:
-        # The source last: the less time passes between its manifest and its removal, the better.
-        await _download_to_file(client, _manifest_copy_options(target), copied)
-        await _download_to_file(client, _manifest_copy_options(source), original)
-        entries = map(_check_deletable, _read_manifest(original, source))
-        difference = await asyncio.to_thread(
-            describe_manifest_difference, entries, _read_manifest(copied, target)
-        )
-    if difference:
-        raise FailedPrecondition(
-            f"the copy on {target.node} is not exact, so the volume stays on {source.node}: "
-            f"{difference}",
-            hint="stop what writes to the volume, then retry",
-        )
-
-
-def _check_deletable(entry: FileEntry) -> FileEntry:
-    """Refuse a file at which the engine would stop, halfway through removing the original."""
-    if _UNDELETABLE_FILE_FLAGS.intersection(entry.flags):
-        raise FailedPrecondition(
-            f"{display_path(entry.path)} is immutable or append-only, so the volume is not moved",
-            hint="clear the attribute on its node with `chattr -i -a`",
-        )
-    return entry
-
-
-async def remove_volume_copy(client: Client, volume: VolumeTarget) -> str:
-    """Remove a volume of which there is another copy; return why it stays, or an empty text."""
-    removal = StorageRemoval(volumes=(volume.name,))
-    try:
-        problems = [result.problem async for result in client.remove_storage(volume.node, removal)]
-    except DrayError as error:
-        return error.message
-    return "; ".join(filter(None, problems))
 
 
 async def _download_to_file(client: Client, options: CopyOptions, file: IO[bytes]) -> None:

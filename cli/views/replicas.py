@@ -19,7 +19,6 @@ def format_replication(volume: ReplicatedVolume, now_s: float) -> str:
     parts = [_format_replica(replica, now_s) for replica in volume.replicas]
     notes = (
         "failover" if volume.is_failover_armed else "",
-        volume.activity,
         "DEGRADED" if volume.problem else "",
     )
     return ", ".join((*parts, *filter(None, notes))) or "none yet"

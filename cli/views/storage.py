@@ -104,12 +104,23 @@ class VolumesView:
                 placed.volume.driver,
                 self._describe_protection(placed),
                 format_replication(placed.replication, self.now_s) if placed.replication else "",
+                _describe_operation(placed),
                 _describe_users(placed.volume, nodes_by_mount),
             )
             for placed in self.volumes
         )
         return Table(
-            ("VOLUME", "NODE", "SIZE", "AGE", "DRIVER", "BACKUP", "REPLICAS", "USED BY"),
+            (
+                "VOLUME",
+                "NODE",
+                "SIZE",
+                "AGE",
+                "DRIVER",
+                "BACKUP",
+                "REPLICAS",
+                "OPERATION",
+                "USED BY",
+            ),
             rows,
             has_notes_column=True,
             optional_columns=("DRIVER", "AGE"),
@@ -135,6 +146,7 @@ class VolumesView:
                 "mounted_by": list(placed.volume.mounted_by),
                 "generation": placed.volume.generation,
                 "is_stale": placed.volume.is_stale,
+                "operation": _describe_operation(placed),
                 "backup": protection_to_json(placed.protection) if placed.protection else None,
                 "replication": replication_to_json(placed.replication)
                 if placed.replication
@@ -142,6 +154,11 @@ class VolumesView:
             }
             for placed in self.volumes
         ]
+
+
+def _describe_operation(placed: NodeVolume) -> str:
+    """Return what is being done with a volume, also if its node does not respond."""
+    return placed.volume.operation or (placed.replication.activity if placed.replication else "")
 
 
 def _anonymous_mount(volume: StoredVolume) -> tuple[str, str] | None:

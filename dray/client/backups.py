@@ -1,11 +1,13 @@
 """Implements the client's calls for backup targets, and for backups and copies of volumes.
 
 A long operation is a stream of progress and results. It has succeeded when the stream ends without
-an error, and closing the stream earlier cancels it. None is retried.
+an error. One on a volume continues in the cluster if the stream is closed or breaks;
+`cancel_volume_operation` ends it.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import AsyncGenerator
 from typing import Any, Final, TypeVar
@@ -15,11 +17,13 @@ from dray.api.v1 import backup_pb2, cluster_pb2
 from dray.client.streams import StreamCalls
 from dray.client.unary import UnaryCalls, Write
 from dray.convert import from_proto, to_proto
+from dray.errors import DrayError, ErrorCode
 
 __all__ = ["BackupCalls"]
 
 _V = TypeVar("_V")
 _DEFAULT_WRITE: Final = Write()
+_RESUME_ATTEMPTS_MAX: Final = 30  # a second apart; an election takes about ten
 
 
 class BackupCalls(StreamCalls, UnaryCalls):
@@ -80,11 +84,16 @@ class BackupCalls(StreamCalls, UnaryCalls):
         )
 
     def back_up_volume(
-        self, project: str, volume: str, *, target: str = ""
+        self, project: str, volume: str, *, target: str = "", accept_size: bool = False
     ) -> AsyncGenerator[views.BackUpVolumeResponse, None]:
-        """Back up a volume now, with those that its policy saves at the same moment."""
-        request = cluster_pb2.BackUpVolumeRequest(project=project, volume=volume, target=target)
-        return self._stream_and_decode(request, views.BackUpVolumeResponse)
+        """Back up a volume now, with those that its policy saves at the same moment.
+
+        With `accept_size`, the volume has really shrunk: its backup is not suspect.
+        """
+        request = cluster_pb2.BackUpVolumeRequest(
+            project=project, volume=volume, target=target, accepts_size=accept_size
+        )
+        return self._follow_operation(request, views.BackUpVolumeResponse)
 
     def restore_volume(
         self,
@@ -118,7 +127,7 @@ class BackupCalls(StreamCalls, UnaryCalls):
             source_volume=source[1],
             discards_old_data=discard_old_data,
         )
-        return self._stream_and_decode(request, views.RestoreVolumeResponse)
+        return self._follow_operation(request, views.RestoreVolumeResponse)
 
     def verify_backup(
         self, project: str, volume: str, selection: views.BackupSelection | None = None
@@ -129,7 +138,7 @@ class BackupCalls(StreamCalls, UnaryCalls):
             volume=volume,
             selection=to_proto(selection or views.BackupSelection(), backup_pb2.BackupSelection),
         )
-        return self._stream_and_decode(request, views.VerifyBackupResponse)
+        return self._follow_operation(request, views.VerifyBackupResponse)
 
     def copy_volume(
         self, project: str, volume: str, source_node: str, node: str
@@ -139,6 +148,63 @@ class BackupCalls(StreamCalls, UnaryCalls):
             project=project, volume=volume, source_node=source_node, node=node
         )
         return self._stream_and_decode(request, views.CopyVolumeResponse)
+
+    def transfer_volume(
+        self,
+        project: str,
+        volume: str,
+        node: str,
+        write: Write = _DEFAULT_WRITE,
+        *,
+        source_node: str = "",
+    ) -> AsyncGenerator[views.TransferVolumeResponse, None]:
+        """Move an unused volume without replicas, by its Docker name, and remove the old copy."""
+        request = cluster_pb2.TransferVolumeRequest(
+            write=self._encode_write_options(write),
+            project=project,
+            volume=volume,
+            source_node=source_node,
+            node=node,
+        )
+        return self._follow_operation(request, views.TransferVolumeResponse)
+
+    async def cancel_volume_operation(
+        self, project: str, volume: str
+    ) -> views.CancelVolumeOperationResponse:
+        """End the move, restore, backup or other operation that runs on a volume."""
+        request = cluster_pb2.CancelVolumeOperationRequest(project=project, volume=volume)
+        replies = self._stream_and_decode(request, views.CancelVolumeOperationResponse)
+        return [reply async for reply in replies][-1]
+
+    async def _follow_operation(
+        self, request: Any, reply_class: type[_V]
+    ) -> AsyncGenerator[_V, None]:
+        """Yield the responses of an operation on a volume, also across a change of leader.
+
+        A repeated request finds its operation by its id. The failure of one is never retryable.
+        """
+        has_id = hasattr(request, "write")
+        is_dry_run = has_id and request.write.dry_run
+        has_begun, failures = False, 0
+        while True:
+            try:
+                async with contextlib.aclosing(
+                    self._stream_and_decode(request, reply_class)
+                ) as replies:
+                    async for reply in replies:
+                        has_begun, failures = True, 0
+                        yield reply
+            except DrayError as error:
+                failures += 1
+                is_broken = error.retryable or error.code is ErrorCode.CANCELLED
+                if is_dry_run or not (is_broken and has_begun):
+                    raise
+                if not has_id or failures > _RESUME_ATTEMPTS_MAX:
+                    error.hint = "the cluster continues the operation; see `dray volume ls`"
+                    raise
+                await asyncio.sleep(1.0)
+            else:
+                return
 
     async def _stream_and_decode(
         self, request: Any, reply_class: type[_V]

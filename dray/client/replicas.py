@@ -42,7 +42,7 @@ class ReplicaCalls(BackupCalls):
             node=node,
             is_recovery=is_recovery,
         )
-        return self._stream_and_decode(request, views.PromoteReplicaResponse)
+        return self._follow_operation(request, views.PromoteReplicaResponse)
 
     def fork_volume(
         self, project: str, volume: str, write: Write = _DEFAULT_WRITE, *, source: tuple[str, str]
@@ -69,4 +69,4 @@ class ReplicaCalls(BackupCalls):
         request = cluster_pb2.RevertProjectDataRequest(
             write=self._encode_write_options(write), project=project, snapshot_id=snapshot_id
         )
-        return self._stream_and_decode(request, views.RevertProjectDataResponse)
+        return self._follow_operation(request, views.RevertProjectDataResponse)

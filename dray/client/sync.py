@@ -229,6 +229,8 @@ class SyncClient:
     verify_backup = _blocking_stream(Client.verify_backup)
     copy_volume = _blocking_stream(Client.copy_volume)
     list_replicated_volumes = _blocking_call(Client.list_replicated_volumes)
+    transfer_volume = _blocking_stream(Client.transfer_volume)
+    cancel_volume_operation = _blocking_call(Client.cancel_volume_operation)
     promote_replica = _blocking_stream(Client.promote_replica)
     fork_volume = _blocking_stream(Client.fork_volume)
     snapshot_project = _blocking_call(Client.snapshot_project)

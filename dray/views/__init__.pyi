@@ -129,6 +129,7 @@ from .projects import SecretTime as SecretTime
 from .projects import Service as Service
 from .projects import ServiceChange as ServiceChange
 from .projects import SpecChange as SpecChange
+from .replicas import CancelVolumeOperationResponse as CancelVolumeOperationResponse
 from .replicas import ForkVolumeResponse as ForkVolumeResponse
 from .replicas import ListReplicatedVolumesResponse as ListReplicatedVolumesResponse
 from .replicas import PromoteReplicaResponse as PromoteReplicaResponse
@@ -136,6 +137,7 @@ from .replicas import Replica as Replica
 from .replicas import ReplicatedVolume as ReplicatedVolume
 from .replicas import RevertProjectDataResponse as RevertProjectDataResponse
 from .replicas import SnapshotProjectResponse as SnapshotProjectResponse
+from .replicas import TransferVolumeResponse as TransferVolumeResponse
 from .scaling import ScalingWish as ScalingWish
 from .scaling import ServiceScaling as ServiceScaling
 from .slots import SlotState as SlotState

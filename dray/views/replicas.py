@@ -1,4 +1,4 @@
-"""Defines what the API says about replicated volumes."""
+"""Defines what the API says about replicated volumes, and about operations on volumes."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from dray.views.header import NO_HEADER, ResponseHeader
 from dray.views.projects import ServiceChange
 
 __all__ = [
+    "CancelVolumeOperationResponse",
     "ForkVolumeResponse",
     "ListReplicatedVolumesResponse",
     "PromoteReplicaResponse",
@@ -16,6 +17,7 @@ __all__ = [
     "ReplicatedVolume",
     "RevertProjectDataResponse",
     "SnapshotProjectResponse",
+    "TransferVolumeResponse",
 ]
 
 
@@ -155,3 +157,26 @@ class RevertProjectDataResponse:
     unchanged_volumes: tuple[str, ...] = ()
     kept_volumes: tuple[str, ...] = ()
     is_finished: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class TransferVolumeResponse:
+    """The progress of a move; without `progress`, its result."""
+
+    header: ResponseHeader = NO_HEADER
+    progress: TransferProgress | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CancelVolumeOperationResponse:
+    """An operation that has ended.
+
+    Attributes:
+        header: A warning says what state the volume is in.
+        kind: What it was, such as "restore".
+        has_succeeded: It had succeeded before it could be cancelled.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    kind: str = ""
+    has_succeeded: bool = False

@@ -59,6 +59,7 @@ class StoredVolume:
         is_stale: Another copy has replaced this one, so no service starts on it.
         mounted_by: Services whose spec mounts it, with or without a container: "shop/web",
             "shop/nightly (job)", "shop/db (stopped)"; at most 10.
+        operation: What is being done with it: "move: copying"; empty: nothing.
     """
 
     name: str
@@ -71,6 +72,7 @@ class StoredVolume:
     generation: int = 0
     is_stale: bool = False
     mounted_by: tuple[str, ...] = ()
+    operation: str = ""
 
 
 @dataclass(frozen=True, slots=True)

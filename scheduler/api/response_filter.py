@@ -56,8 +56,10 @@ _HIDDEN_FAULT_MESSAGE: Final = "an operator of the cluster can see the details"
 # Text fields in which dray explains something, and may name another project's service.
 _DIAGNOSTIC_FIELDS: Final = frozenset(
     {
+        "activity",
         "message",
         "mounted_by",
+        "operation",
         "problem",
         "problems",
         "reason",

@@ -36,9 +36,7 @@ from dray.scheduler.api.syncs import SyncHandlers
 from dray.scheduler.api.upgrades import UpgradeService
 from dray.scheduler.api.writes.commit import Committer
 from dray.scheduler.api.writes.handlers import WriteHandlers
-from dray.scheduler.volumes.api.backup_service import BackupService
-from dray.scheduler.volumes.api.replication import ReplicationService
-from dray.scheduler.volumes.api.snapshots import VolumeSnapshotService
+from dray.scheduler.volumes.api.service import VolumeService
 
 __all__ = ["SERVICE_NAME", "ClusterService"]
 
@@ -74,25 +72,20 @@ class ClusterService:
             environment, states, self._middleware, reads, writes, self._stream_handlers
         )
         self.syncs = SyncHandlers(environment, states, writes, deployer)
-        self.backups = BackupService(environment, states, writes, self._stream_handlers)
-        self.replication = ReplicationService(environment, states, self._stream_handlers)
+        self.volumes = VolumeService(
+            environment, states, self._middleware, writes, self._stream_handlers
+        )
         self.alerts = AlertService(environment, states, writes)
         self.upgrades = UpgradeService(environment, states, self._middleware, writes)
-        self._snapshots = VolumeSnapshotService(
-            environment, states, self._middleware, writes, self._stream_handlers, self.replication
-        )
-        writes.request_snapshot = self._snapshots.request_snapshot
         self._unary_rpcs = (
             UnaryRpc("ApplyCompose", partial(apply_compose, deployer), authorizes_project=True),
             UnaryRpc("GetProject", self._large_projects.get_project, prefers_leader=True),
             UnaryRpc("GetIngress", IngressHandler(states).get_ingress, prefers_leader=True),
             *_state_rpcs(reads, writes),
             *_sync_rpcs(self.syncs),
-            *self.backups.unary_rpcs,
-            *self.replication.unary_rpcs,
+            *self.volumes.unary_rpcs,
             *self.alerts.unary_rpcs,
             *self.upgrades.unary_rpcs,
-            *self._snapshots.unary_rpcs,
             *_diagnostic_rpcs(environment, states, previews),
             *_membership_rpcs(admission),
             *DeployKeyHandlers(environment, states, writes).list_rpcs(),
@@ -122,9 +115,7 @@ class ClusterService:
             "InspectImages": streams.inspect_images,
             "ListStorage": streams.list_storage,
             "RemoveStorage": streams.remove_storage,
-            **self.backups.stream_handlers,
-            **self.replication.stream_handlers,
-            **self._snapshots.stream_handlers,
+            **self.volumes.stream_handlers,
             **self.upgrades.stream_handlers,
         }
         handlers = {name: self._build_handler(name, serve) for name, serve in behaviours.items()}

@@ -16,6 +16,7 @@ from dray.scheduler.api.core.etcd_servers import etcd_statuses
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.problems.core import data, databases, nodes, services
+from dray.scheduler.problems.core.operations import list_operation_symptoms
 from dray.scheduler.problems.core.relapses import RelapseWatch
 from dray.scheduler.problems.core.tracking import ProblemTracker, Symptom
 from dray.scheduler.store.core.alert_records import ProblemLog
@@ -40,6 +41,7 @@ def list_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> list[Sympt
         "etcd": partial(nodes.list_cluster_symptoms, state, etcd),
         "volumes": partial(data.list_replication_symptoms, snapshot),
         "databases": partial(databases.list_server_symptoms, snapshot),
+        "operations": partial(list_operation_symptoms, snapshot),
         "backups": partial(data.list_backup_symptoms, snapshot, now_unix_s),
         "certificates": partial(data.list_certificate_symptoms, snapshot, now_unix_s),
     }

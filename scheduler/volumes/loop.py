@@ -1,4 +1,4 @@
-"""Starts the rounds, failovers, moves, conversions and repairs that are due, during one term."""
+"""Keeps volumes replicated during one term, and stores the operations that are due."""
 
 from __future__ import annotations
 
@@ -11,9 +11,12 @@ from functools import partial
 from typing import Final
 
 from dray.clock import sleep_in_step
-from dray.errors import DrayError, Unavailable
+from dray.errors import DrayError
 from dray.names import NodeId
+from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.volumes.core import leases, promotion
+from dray.scheduler.volumes.core.conversions import explain_failed_conversion, may_convert
+from dray.scheduler.volumes.core.facts import key_of
 from dray.scheduler.volumes.core.groups import ServiceImage, VolumeGroup, list_group_images
 from dray.scheduler.volumes.core.health import (
     GRACE_S,
@@ -24,13 +27,21 @@ from dray.scheduler.volumes.core.health import (
     find_problem,
 )
 from dray.scheduler.volumes.core.holders import choose_holders
+from dray.scheduler.volumes.core.intents import choose_destination
 from dray.scheduler.volumes.core.nodes import ClusterView
+from dray.scheduler.volumes.core.operations import (
+    READING_KINDS,
+    Kind,
+    Postponed,
+    VolumeBusy,
+    raise_if_failed,
+)
 from dray.scheduler.volumes.lease_sync import LeaseSync
 from dray.scheduler.volumes.node_cleanup import NodeCleanup
-from dray.scheduler.volumes.operations import Operations, Postponed
-from dray.scheduler.volumes.releases import resume_revert
 from dray.scheduler.volumes.rounds import find_due_time, run_round
-from dray.scheduler.volumes.term import Change, Term
+from dray.scheduler.volumes.runner import Runner
+from dray.scheduler.volumes.steps.replicas import inspect_replicas
+from dray.scheduler.volumes.term import Change
 
 __all__ = ["ReplicationLoop"]
 
@@ -43,7 +54,6 @@ RETRY_AFTER_STOP_MAX_S: Final = 3_600.0
 REFUSALS_UNTIL_REPLACED: Final = 4
 IMAGE_CHECK_INTERVAL_S: Final = 900.0  # a user may have pruned the holder's images
 IMAGE_RETRY_INTERVAL_MAX_S: Final = 300.0
-_CONVERTING: Final = "converting"
 # Of each kind at once; they bound the leader's relays, and those of one node.
 _RUNNING_MAX: Final = {
     "round": 24,
@@ -52,25 +62,22 @@ _RUNNING_MAX: Final = {
     "images": 4,
     "ages": 16,
     "state": 16,
+    "urgent": 32,
     "operation": 32,
 }
 
 
 class ReplicationLoop:
-    """The replication of one term.
+    """The replication of one term."""
 
-    Attributes:
-        operations: Also serves users' calls.
-    """
-
-    def __init__(self, term: Term) -> None:
+    def __init__(self, runner: Runner, lease_sync: LeaseSync) -> None:
         """Store the dependencies."""
-        self._term = term
+        self._runner = runner
+        self._term = term = runner.term
         self._clock = term.clock
         self._began_s = term.clock.monotonic_s()
-        self._lease_sync = LeaseSync(term)
+        self._lease_sync = lease_sync
         self._cleanup = NodeCleanup(term)
-        self.operations = Operations(term, self._lease_sync)
         self._running: dict[tuple[str, Hashable], asyncio.Task[None]] = {}
         self._has_seen_groups = False
 
@@ -114,7 +121,7 @@ class ReplicationLoop:
     def _poll(self, view: ClusterView) -> None:
         groups = self._term.list_groups(view.snapshot)
         self._has_seen_groups |= bool(groups)
-        self.operations.forget_other_groups(groups)
+        self._term.forget_other_groups(groups)
         self._poll_nodes(view)
         load = Counter(node_id for group in groups for node_id in group.holders)
         for group in groups:
@@ -122,12 +129,7 @@ class ReplicationLoop:
             if events or changed != list(group.volumes):
                 build = partial(self._plan_state, load=load)
                 self._start("state", group.key, partial(self._term.commit, group, build))
-            # A hold that nothing claims is released first; a new claim would keep it.
-            is_held = any(volume.pin.is_held for volume in group.volumes)
-            if not is_held and not self.operations.activity_of(group):
-                self._start_operation(view, group)
-            elif not self.operations.activity_of(group):
-                self._postpone_interrupted_conversion(group)
+            self._start_operation(view, group)
             self._start_image_checks(view, group)
             self._start_age_check(view, group)
         self._start_rounds(view, groups)
@@ -147,8 +149,9 @@ class ReplicationLoop:
 
     def _plan_state(self, view: ClusterView, group: VolumeGroup, load: Counter[NodeId]) -> Change:
         """Return a group's volumes with the state that they should have now."""
-        health, now_s = self.operations.health_of(group), self._clock.monotonic_s()
-        is_claimed = bool(self.operations.activity_of(group))
+        health, now_s = self._term.health_of(group), self._clock.monotonic_s()
+        running = _find_operation(group)
+        is_claimed = running is not None and running.kind not in READING_KINDS
         is_settled = view.is_connected(group.node_id) and now_s - self._began_s >= RECONNECT_GRACE_S
         holders = group.holders
         if is_settled and group.replicated and not is_claimed:
@@ -171,13 +174,15 @@ class ReplicationLoop:
         else:
             health.unarmed_since_s = None
         health.lease_error = self._lease_sync.error_of(group.node_id)
-        problem = find_problem(view, group, health, now_s)
+        cause = self._explain_delay(group, running) or health.operation_problem
+        problem = find_problem(view, group, replace(health, operation_problem=cause), now_s)
         volumes, events = [], []
         for volume in group.volumes:
             state = replace(
                 volume.state,
                 holders=holders if volume in group.replicated else volume.state.holders,
-                is_held=volume.state.is_held and is_claimed,
+                # A leader of 8a848b55 may have left a hold without an operation.
+                is_held=volume.state.is_held and volume.pin.running_operation is not None,
             )
             if witnesses is not None:
                 secret = self._term.environment.random_bytes(32)
@@ -190,13 +195,20 @@ class ReplicationLoop:
             volumes.append(volume.with_state(state))
         return volumes, events
 
+    def _explain_delay(self, group: VolumeGroup, running: VolumeOperation | None) -> str:
+        """Return why a failover or a conversion has not happened; empty: none waits."""
+        if running is not None and running.problem and running.kind == Kind.FAILOVER:
+            is_new_term = self._clock.monotonic_s() - self._began_s < RECONNECT_GRACE_S
+            return "" if is_new_term else f"it has not failed over: {running.problem}"
+        return explain_failed_conversion(group)
+
     # ---- rounds
 
     def _start_rounds(self, view: ClusterView, groups: Sequence[VolumeGroup]) -> None:
         """Start the rounds that are due, longest waiting first; end those that cannot finish."""
         now_s, due, wanted = self._clock.monotonic_s(), [], set()
         for group in groups:
-            health = self.operations.health_of(group)
+            health = self._term.health_of(group)
             for node_id in group.holders if group.replicated else ():
                 if view.is_lost(node_id) or view.is_lost(group.node_id):
                     health.holders.setdefault(node_id, HolderHealth()).is_synced = False
@@ -208,7 +220,7 @@ class ReplicationLoop:
                     and view.is_connected(node_id)
                     and view.is_connected(group.node_id)
                     and not any(volume.pin.is_held for volume in group.volumes)
-                    and not self.operations.lock_round(group, node_id).locked()
+                    and not self._term.lock_round(group, node_id).locked()
                 ):
                     due.append((due_at_s, group, node_id))
         for (kind, subject), task in self._running.items():
@@ -219,29 +231,29 @@ class ReplicationLoop:
             self._start("round", subject, partial(self._run_round, group, node_id))
 
     async def _run_round(self, group: VolumeGroup, node_id: NodeId) -> None:
-        async with self.operations.lock_round(group, node_id):
+        async with self._term.lock_round(group, node_id):
             group, health = (
                 self._term.refresh(self._term.view(), group),
-                self.operations.health_of(group),
+                self._term.health_of(group),
             )
             await run_round(self._term, group, node_id, health, _ignore)
 
     def _start_age_check(self, view: ClusterView, group: VolumeGroup) -> None:
         """Ask for the replicas of a lost node's group, which no round of this term has seen."""
-        health, now_s = self.operations.health_of(group), self._clock.monotonic_s()
+        health, now_s = self._term.health_of(group), self._clock.monotonic_s()
         known = [
             health.holders.get(node_id, HolderHealth()).taken_at_s for node_id in group.holders
         ]
         if view.is_lost(group.node_id) and None in known and now_s >= health.age_check_due_at_s:
             health.age_check_due_at_s = now_s + GRACE_S
-            work = partial(self.operations.inspect_replicas, group, group.holders)
+            work = partial(inspect_replicas, self._term, group, group.holders)
             self._start("ages", group.key, work)
 
     # ---- images
 
     def _start_image_checks(self, view: ClusterView, group: VolumeGroup) -> None:
         """Keep the images on the holders: the lost node may be the only other one with them."""
-        health, images = self.operations.health_of(group), list_group_images(view.snapshot, group)
+        health, images = self._term.health_of(group), list_group_images(view.snapshot, group)
         for node_id in filter(view.is_connected, health.synced):
             check = health.image_checks.get(node_id, ImageCheck())
             is_due = images != check.images or self._clock.monotonic_s() >= check.due_at_s
@@ -261,97 +273,85 @@ class ReplicationLoop:
     # ---- operations
 
     def _start_operation(self, view: ClusterView, group: VolumeGroup) -> None:
-        health, is_connected = self.operations.health_of(group), view.is_connected(group.node_id)
-        work: Callable[[VolumeGroup], Awaitable[None]]
-        if promotion.is_failover_due(view, group):
-            activity, work = "failing over", self._fail_over
-        elif is_connected and any(volume.pin.is_reverting for volume in group.volumes):
-            activity, work = "reverting its data", partial(resume_revert, self.operations)
-        elif is_connected and any(volume.needs_conversion for volume in group.volumes):
-            activity, work = _CONVERTING, self._convert
-        elif is_connected and view.is_drained(group.node_id):
-            activity, work = "leaving its drained node", partial(self._move, node_id=None)
-        elif is_connected and (target := promotion.find_rebalancing_target(view, group)):
-            activity, work = "rebalancing", partial(self._move, node_id=target)
-        else:
-            if is_connected:
+        """Store the operation that a group needs, if its volumes can take it."""
+        health, running = self._term.health_of(group), _find_operation(group)
+        keys = [volume.key for volume in group.volumes]
+        pins = (volume.pin for volume in group.volumes)
+        if unowned := [key_of(p) for p in pins if p.is_reverting and not p.running_operation]:
+            intent = VolumeOperation(kind=Kind.REVERT)  # a leader of 8a848b55 has stored it
+            self._start("urgent", group.key, partial(self._runner.start, unowned, intent))
+        elif promotion.is_failover_due(view, group):
+            if running is None or running.kind in READING_KINDS:
+                intent = VolumeOperation(kind=Kind.FAILOVER, is_automatic=True)
+                self._start("urgent", group.key, partial(self._runner.start, keys, intent))
+        elif running is None and view.is_connected(group.node_id):
+            activity, work = self._choose_operation(view, group)
+            if work is None:
                 health.operation, health.operation_problem = "", ""
-            return
-        if activity != health.operation or self._clock.monotonic_s() >= health.operation_due_at_s:
-            health.operation, health.operation_due_at_s = activity, 0.0
-            self._start("operation", group.key, partial(self._run_operation, group, activity, work))
+            elif not any(volume.pin.is_held for volume in group.volumes) and (
+                activity != health.operation
+                or self._clock.monotonic_s() >= health.operation_due_at_s
+            ):
+                health.operation, health.operation_due_at_s = activity, 0.0
+                self._start("operation", group.key, work)
 
-    async def _run_operation(
-        self, group: VolumeGroup, activity: str, work: Callable[[VolumeGroup], Awaitable[None]]
-    ) -> None:
-        with self.operations.claim(group, activity):
-            await work(group)
+    def _choose_operation(
+        self, view: ClusterView, group: VolumeGroup
+    ) -> tuple[str, Callable[[], Awaitable[None]] | None]:
+        """Return the name and the work of the conversion or move that is due, if any."""
+        if any(volume.needs_conversion for volume in group.volumes):
+            if not may_convert(view.snapshot, group):
+                return "", None
+            # An apply that allows another attempt changes the name, and so ends the back-off.
+            name = "converting again" if explain_failed_conversion(group) else "converting"
+            return name, partial(self._convert, group)
+        if view.is_drained(group.node_id):
+            return "leaving its drained node", partial(self._move, group, None)
+        if target := promotion.find_rebalancing_target(view, group):
+            return "rebalancing", partial(self._move, group, target)
+        return "", None
 
-    def _postpone(self, group: VolumeGroup, problem: str, delay_s: float) -> None:
-        """Record why an operation did not happen, and when it is retried."""
-        health = self.operations.health_of(group)
-        pin = self._term.view().snapshot.volume_pins.get(group.key)
-        if pin is not None and pin.is_held:
-            delay_s = max(RETRY_AFTER_STOP_MIN_S, 2 * health.delay_after_stop_s)
-            delay_s = health.delay_after_stop_s = min(delay_s, RETRY_AFTER_STOP_MAX_S)
-        health.operation_problem = problem
-        health.operation_due_at_s = self._clock.monotonic_s() + delay_s
-
-    def _postpone_interrupted_conversion(self, group: VolumeGroup) -> None:
-        """Let services run again that the previous leader had stopped; this one may not last."""
-        health = self.operations.health_of(group)
-        if not health.operation and any(volume.needs_conversion for volume in group.volumes):
-            health.operation = _CONVERTING
-            self._postpone(group, "its conversion was interrupted, and is retried", 0.0)
-
-    async def _fail_over(self, group: VolumeGroup) -> None:
-        operations, view = self.operations, self._term.view()
-        failed = operations.health_of(group).failed_takeovers
-        candidates = [node_id for node_id in group.holders if node_id not in failed]
-        try:
-            stopped_s = await operations.stop_writers(group)
-            takeover = (
-                stopped_s
-                if isinstance(stopped_s, str)
-                else await operations.find_takeover(group, candidates, stopped_s)
-            )
-            if isinstance(takeover, str):
-                reason = takeover
-            elif not (reason := promotion.explain_excess_loss(view, group, takeover)):
-                failed.add(takeover.node_id)  # the promoted group starts with a new health
-                await operations.fail_over(group, takeover, "", is_automatic=True)
-                return
-        except DrayError as error:
-            if 0 < len(set(candidates) - failed) < len(candidates):
-                return  # the next poll tries another replica
-            is_early = view.seconds_in_condition(group.node_id) < GRACE_S
-            if isinstance(error, Unavailable) and is_early:  # mostly the lease has yet to expire
-                failed.clear()
-                return
-            reason = error.message if isinstance(error, Unavailable) else str(error)
-        failed.clear()
-        is_new_term = self._clock.monotonic_s() - self._began_s < RECONNECT_GRACE_S
-        if not is_new_term and self._term.view().is_lost(group.node_id):
-            self._postpone(group, f"it has not failed over: {reason}", RETRY_INTERVAL_S)
+    async def _operate(self, group: VolumeGroup, intent: VolumeOperation) -> VolumeOperation:
+        keys = [volume.key for volume in group.volumes]
+        operation_id = await self._runner.start(keys, replace(intent, is_automatic=True))
+        return await self._runner.follow(group.key, operation_id)
 
     async def _convert(self, group: VolumeGroup) -> None:
-        try:
-            await self.operations.convert(group)
-        except Postponed:
-            self._postpone(group, "", RETRY_INTERVAL_S)
-        except DrayError as error:
-            self._postpone(group, f"it was not converted: {error}", GRACE_S)
+        health = self._term.health_of(group)
+        health.operation_due_at_s = self._clock.monotonic_s() + RETRY_INTERVAL_S
+        # One attempt is made beside a job or an update: a volume that its node has created in the
+        # pool only needs to be recorded.
+        last = group.volumes[0].pin.operation
+        has_failed = last is not None and last.kind == Kind.CONVERT and last.error is not None
+        if has_failed and promotion.explain_busy(self._term.view(), group):
+            return
+        await self._operate(group, VolumeOperation(kind=Kind.CONVERT))
+        if explain_failed_conversion(self._term.refresh(self._term.view(), group)):
+            health.operation = "converting again"
+            health.operation_due_at_s = self._clock.monotonic_s() + GRACE_S
 
     async def _move(self, group: VolumeGroup, node_id: NodeId | None) -> None:
-        """Move a group to a node; None: off its drained one."""
-        operations = self.operations
+        """Move a group to a node; None: off its drained one. A failure becomes its problem."""
+        health, delay_s = self._term.health_of(group), RETRY_INTERVAL_S
         try:
-            await operations.move(group, operations.choose_destination(group, node_id), _ignore, "")
-        except Postponed:
-            self._postpone(group, "", RETRY_INTERVAL_S)
+            target = choose_destination(self._term.view(), group, node_id, health.synced)
+            ended = await self._operate(group, VolumeOperation(kind=Kind.MOVE, node_id=target))
+            if ended.error and (ended.has_held or ended.is_cancelled):
+                delay_s = max(RETRY_AFTER_STOP_MIN_S, 2 * health.delay_after_stop_s)
+                delay_s = health.delay_after_stop_s = min(delay_s, RETRY_AFTER_STOP_MAX_S)
+            raise_if_failed(ended)
+        except (Postponed, VolumeBusy):
+            health.operation_problem = ""
         except DrayError as error:
             outcome = "it was not rebalanced" if node_id else "it stays on its drained node"
-            self._postpone(group, f"{outcome}: {error}", RETRY_INTERVAL_S)
+            health.operation_problem = f"{outcome}: {error}"
+        health.operation_due_at_s = self._clock.monotonic_s() + delay_s
+
+
+def _find_operation(group: VolumeGroup) -> VolumeOperation | None:
+    """Return the operation that runs on a group's volumes; a backup only if there is no other."""
+    running = filter(None, (volume.pin.running_operation for volume in group.volumes))
+    return min(running, key=lambda operation: operation.kind in READING_KINDS, default=None)
 
 
 def _ignore(_: object) -> None:

@@ -1,15 +1,14 @@
-"""Takes the snapshot from before a deployment, and puts it in place when a revert asks for it."""
+"""Takes the snapshot from before a deployment, which a revert can return to."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Final
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
-from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, Unavailable
+from dray.errors import DrayError, Unavailable
 from dray.model import EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
@@ -18,25 +17,19 @@ from dray.scheduler.volumes.core import releases
 from dray.scheduler.volumes.core.groups import VolumeGroup
 from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.scheduler.volumes.core.snapshots import RELEASE_PREFIX, find_in_report
-from dray.scheduler.volumes.operations import STOP_MARGIN_S, Operations
-from dray.scheduler.volumes.term import Change, Term
+from dray.scheduler.volumes.term import Term
 from dray.views import SnapshotProjectResponse
 
 __all__ = [
     "FOLLOW_UP_TIMEOUT_S",
     "SNAPSHOT_TIMEOUT_S",
-    "finish_revert",
     "inspect_groups",
-    "resume_revert",
     "snapshot_project",
 ]
 
 SNAPSHOT_TIMEOUT_S: Final = 5.0  # a deployment waits for it
 FOLLOW_UP_TIMEOUT_S: Final = 1.0  # for pruning, or for the event of a failure
-RETRY_INTERVAL_S: Final = 5.0
-KEPT_SUFFIX: Final = "before-revert"
 _INSPECT_TIMEOUT_S: Final = 10.0
-_POLL_INTERVAL_S: Final = 0.1
 
 
 async def snapshot_project(term: Term, project: str) -> SnapshotProjectResponse:
@@ -110,66 +103,3 @@ async def inspect_groups(term: Term, groups: Sequence[VolumeGroup]) -> dict[Node
         command = ReplicaCommand(ReplicaAction.INSPECT, volumes)
         reports[node_id] = await term.execute(node_id, command, _INSPECT_TIMEOUT_S)
     return reports
-
-
-async def finish_revert(term: Term, group: VolumeGroup) -> list[str]:
-    """Put the snapshots in place that a claimed group's pins name; return the kept volumes.
-
-    Raises:
-        DrayError: The volumes stay held, and the call may be repeated.
-    """
-    group, project = term.refresh(term.view(), group), group.key.project
-    await _wait_until_stopped(term, group)
-    kept: list[str] = []
-    for volume in group.volumes:
-        if volume.pin.is_reverting:
-            snapshot_id = volume.state.reverting_to
-            command = ReplicaCommand(
-                ReplicaAction.CLONE,
-                (volume.for_node,),
-                snapshot_id,
-                suffix=KEPT_SUFFIX,
-                always_keeps=True,
-            )
-            report = await term.execute(group.node_id, command)
-            kept += (f"{project}/{key}" for key in report.kept_volumes)
-
-    def build(_: ClusterView, now: VolumeGroup) -> Change:
-        text = "has its data from before the undone deployment again"
-        text += f"; later writes are kept in {', '.join(kept)}" if kept else ""
-        names = (volume.display_name for volume in now.volumes if volume.pin.is_reverting)
-        level = EventLevel.WARNING
-        events = [
-            EventDraft(EventKind.VOLUME, level, name, f"volume {name} {text}", "volume reverted")
-            for name in names
-        ]
-        return [v.with_state(replace(v.state, reverting_to="")) for v in now.volumes], events
-
-    await term.commit(group, build)
-    return kept
-
-
-async def _wait_until_stopped(term: Term, group: VolumeGroup) -> None:
-    view, project = term.view(), group.key.project
-    graces = (
-        record.spec.task.container.stop_grace_s
-        for key, record in view.snapshot.services.items()
-        if key.project == project
-    )
-    deadline_s = term.clock.monotonic_s() + 2 * max(graces, default=0.0) + STOP_MARGIN_S
-    while service := releases.find_blocking_service(view := term.view(), group):
-        if view.is_lost(group.node_id):
-            raise FailedPrecondition(f"{view.name_of(group.node_id)} is down")
-        if term.clock.monotonic_s() > deadline_s:
-            raise DeadlineExceeded(f"{project}/{service} has not stopped")
-        await term.clock.sleep(_POLL_INTERVAL_S)
-
-
-async def resume_revert(operations: Operations, group: VolumeGroup) -> None:
-    """Finish a revert whose call has ended; a failure becomes the group's problem."""
-    try:
-        await finish_revert(operations.term, group)
-    except DrayError as error:
-        health = operations.health_of(group)
-        health.operation_problem = f"its data is not reverted yet: {error}"
-        health.operation_due_at_s = operations.term.clock.monotonic_s() + RETRY_INTERVAL_S

@@ -18,6 +18,7 @@ SUPERVISORS: Final = frozenset(
     {
         ("scheduler/planning/catch.py", "call_catching_errors"),
         ("scheduler/volumes/loop.py", "_execute"),
+        ("scheduler/volumes/runner.py", "_drive"),
         ("scheduler/sync/worker.py", "run"),
         ("scheduler/volumes/backups/loop.py", "_execute"),
     }

@@ -9441,6 +9441,146 @@ class ReplicatedVolume(_message.Message):
 Global___ReplicatedVolume: _TypeAlias = ReplicatedVolume  # noqa: Y015
 
 @_typing.final
+class TransferVolumeRequest(_message.Message):
+    """Asks for the move of a volume without replicas."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    SOURCE_NODE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    volume: _builtins.str
+    """Docker's name of the volume."""
+    source_node: _builtins.str
+    """The node that has it, by name or id; empty: the one that it is pinned to."""
+    node: _builtins.str
+    """The node that gets it, by name or id."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        volume: _builtins.str = ...,
+        source_node: _builtins.str = ...,
+        node: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "node", b"node", "project", b"project", "source_node", b"source_node", "volume", b"volume", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TransferVolumeRequest: _TypeAlias = TransferVolumeRequest  # noqa: Y015
+
+@_typing.final
+class TransferVolumeResponse(_message.Message):
+    """Progress, or the result."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROGRESS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers; a warning says that the old copy stays."""
+
+    @_builtins.property
+    def progress(self) -> _backup_pb2.TransferProgress:
+        """Absent: this is the result."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        progress: _backup_pb2.TransferProgress | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "progress", b"progress"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "progress", b"progress"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TransferVolumeResponse: _TypeAlias = TransferVolumeResponse  # noqa: Y015
+
+@_typing.final
+class CancelVolumeOperationRequest(_message.Message):
+    """Asks to end the operation on a volume."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    VOLUME_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Name of the project."""
+    volume: _builtins.str
+    """The volume's key in the file, its Docker name, or the path of a bind mount."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        volume: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelVolumeOperationRequest: _TypeAlias = CancelVolumeOperationRequest  # noqa: Y015
+
+@_typing.final
+class CancelVolumeOperationResponse(_message.Message):
+    """The operation has ended."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    HAS_SUCCEEDED_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    """What it was, such as "restore"."""
+    has_succeeded: _builtins.bool
+    """It had succeeded before it could be cancelled."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """Who answers; a warning says what state the volume is in."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        kind: _builtins.str = ...,
+        has_succeeded: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_succeeded", b"has_succeeded", "header", b"header", "kind", b"kind"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CancelVolumeOperationResponse: _TypeAlias = CancelVolumeOperationResponse  # noqa: Y015
+
+@_typing.final
 class ListReplicatedVolumesRequest(_message.Message):
     """Asks for the replicated volumes."""
 
@@ -9526,7 +9666,7 @@ class PromoteReplicaRequest(_message.Message):
 
     @_builtins.property
     def write(self) -> _types_pb2.WriteOptions:
-        """How it is written; only `dry_run` applies."""
+        """How it is written; a call without a `request_id` cannot be repeated."""
 
     def __init__(
         self,

@@ -420,6 +420,16 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.FromString,
                 _registered_method=True)
+        self.TransferVolume = channel.unary_stream(
+                '/dray.api.v1.ClusterService/TransferVolume',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.TransferVolumeRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.TransferVolumeResponse.FromString,
+                _registered_method=True)
+        self.CancelVolumeOperation = channel.unary_stream(
+                '/dray.api.v1.ClusterService/CancelVolumeOperation',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationResponse.FromString,
+                _registered_method=True)
         self.ListReplicatedVolumes = channel.unary_unary(
                 '/dray.api.v1.ClusterService/ListReplicatedVolumes',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListReplicatedVolumesRequest.SerializeToString,
@@ -1104,6 +1114,21 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def TransferVolume(self, request, context):
+        """Moves a volume without replicas, which no task uses: copies it, compares both copies, and
+        removes the old one. Like every operation on a volume, it continues if the call ends.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CancelVolumeOperation(self, request, context):
+        """Ends the operation that runs on a volume, and responds when it has ended.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ListReplicatedVolumes(self, request, context):
         """Lists the replicated volumes, with the ages of their replicas.
         """
@@ -1673,6 +1698,16 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.CopyVolume,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.SerializeToString,
+            ),
+            'TransferVolume': grpc.unary_stream_rpc_method_handler(
+                    servicer.TransferVolume,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.TransferVolumeRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.TransferVolumeResponse.SerializeToString,
+            ),
+            'CancelVolumeOperation': grpc.unary_stream_rpc_method_handler(
+                    servicer.CancelVolumeOperation,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationResponse.SerializeToString,
             ),
             'ListReplicatedVolumes': grpc.unary_unary_rpc_method_handler(
                     servicer.ListReplicatedVolumes,
@@ -3885,6 +3920,60 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/CopyVolume',
             dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.CopyVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TransferVolume(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/TransferVolume',
+            dray_dot_api_dot_v1_dot_cluster__pb2.TransferVolumeRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.TransferVolumeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CancelVolumeOperation(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/CancelVolumeOperation',
+            dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.CancelVolumeOperationResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -221,6 +221,12 @@ class ClusterServiceStub:
     """Runs a service's health check on a restored backup."""
     CopyVolume: _grpc.UnaryStreamMultiCallable[_cluster_pb2.CopyVolumeRequest, _cluster_pb2.CopyVolumeResponse]
     """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
+    TransferVolume: _grpc.UnaryStreamMultiCallable[_cluster_pb2.TransferVolumeRequest, _cluster_pb2.TransferVolumeResponse]
+    """Moves a volume without replicas, which no task uses: copies it, compares both copies, and
+    removes the old one. Like every operation on a volume, it continues if the call ends.
+    """
+    CancelVolumeOperation: _grpc.UnaryStreamMultiCallable[_cluster_pb2.CancelVolumeOperationRequest, _cluster_pb2.CancelVolumeOperationResponse]
+    """Ends the operation that runs on a volume, and responds when it has ended."""
     ListReplicatedVolumes: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListReplicatedVolumesRequest, _cluster_pb2.ListReplicatedVolumesResponse]
     """Lists the replicated volumes, with the ages of their replicas."""
     PromoteReplica: _grpc.UnaryStreamMultiCallable[_cluster_pb2.PromoteReplicaRequest, _cluster_pb2.PromoteReplicaResponse]
@@ -451,6 +457,12 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Runs a service's health check on a restored backup."""
     CopyVolume: _aio.UnaryStreamMultiCallable[_cluster_pb2.CopyVolumeRequest, _cluster_pb2.CopyVolumeResponse]  # type: ignore[assignment]
     """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
+    TransferVolume: _aio.UnaryStreamMultiCallable[_cluster_pb2.TransferVolumeRequest, _cluster_pb2.TransferVolumeResponse]  # type: ignore[assignment]
+    """Moves a volume without replicas, which no task uses: copies it, compares both copies, and
+    removes the old one. Like every operation on a volume, it continues if the call ends.
+    """
+    CancelVolumeOperation: _aio.UnaryStreamMultiCallable[_cluster_pb2.CancelVolumeOperationRequest, _cluster_pb2.CancelVolumeOperationResponse]  # type: ignore[assignment]
+    """Ends the operation that runs on a volume, and responds when it has ended."""
     ListReplicatedVolumes: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListReplicatedVolumesRequest, _cluster_pb2.ListReplicatedVolumesResponse]  # type: ignore[assignment]
     """Lists the replicated volumes, with the ages of their replicas."""
     PromoteReplica: _aio.UnaryStreamMultiCallable[_cluster_pb2.PromoteReplicaRequest, _cluster_pb2.PromoteReplicaResponse]  # type: ignore[assignment]
@@ -1140,6 +1152,24 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.CopyVolumeResponse], _abc.AsyncIterator[_cluster_pb2.CopyVolumeResponse]]:
         """Copies a volume from one node to another; `MoveVolume` then makes the copy the current one."""
+
+    @_abc_1.abstractmethod
+    def TransferVolume(
+        self,
+        request: _cluster_pb2.TransferVolumeRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.TransferVolumeResponse], _abc.AsyncIterator[_cluster_pb2.TransferVolumeResponse]]:
+        """Moves a volume without replicas, which no task uses: copies it, compares both copies, and
+        removes the old one. Like every operation on a volume, it continues if the call ends.
+        """
+
+    @_abc_1.abstractmethod
+    def CancelVolumeOperation(
+        self,
+        request: _cluster_pb2.CancelVolumeOperationRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_cluster_pb2.CancelVolumeOperationResponse], _abc.AsyncIterator[_cluster_pb2.CancelVolumeOperationResponse]]:
+        """Ends the operation that runs on a volume, and responds when it has ended."""
 
     @_abc_1.abstractmethod
     def ListReplicatedVolumes(

@@ -113,6 +113,8 @@ RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
             "MoveVolume",
             "RecoverVolume",
             "CopyVolume",
+            "TransferVolume",
+            "CancelVolumeOperation",
             "PromoteReplica",
             "ForkVolume",
             "SnapshotProject",

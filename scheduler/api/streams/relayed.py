@@ -72,8 +72,9 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
-from dray.scheduler.volumes.core.mounts import with_mounting_services
+from dray.scheduler.volumes.core.mounts import with_mounting_services, with_running_operation
 from dray.scheduler.volumes.core.moves import volume_in_use_error
+from dray.scheduler.volumes.core.operations import check_editable
 from dray.views import (
     CopyOptions,
     ExecInput,
@@ -262,7 +263,10 @@ class StreamHandlers:
             snapshot = self._states.current().snapshot
             node_id = find_node(snapshot, request.node).node_id
             volumes = tuple(
-                with_copy_generation(snapshot, node_id, volume) for volume in listing.volumes
+                with_running_operation(
+                    snapshot, node_id, with_copy_generation(snapshot, node_id, volume)
+                )
+                for volume in listing.volumes
             )
             storage = dataclasses.replace(
                 listing, volumes=with_mounting_services(snapshot, volumes)
@@ -272,6 +276,10 @@ class StreamHandlers:
     async def _remove_storage_replies(self, request: Any) -> AsyncIterator[Any]:
         removal = from_proto(request.removal, StorageRemoval, name="removal")
         relay_request = OpenRelay(remove_storage=removal)
+        snapshot = self._states.current().snapshot
+        for pin in snapshot.volume_pins.values() if removal.volumes else ():
+            if pin.volume in removal.volumes:
+                check_editable(snapshot, pin)
         for name in removal.volumes:  # first, since a large removal may outlast the client
             await self._update_pins_for_removal(request.node, name, is_gone=False)
         async for header, done in self._query_node(request.node, relay_request, StorageRemoved):
@@ -438,9 +446,14 @@ class StreamHandlers:
             # The node checks the label of an existing volume, but would create a missing one.
             snapshot, user = self._states.current().snapshot, parse_user_name(opened.header.caller)
             NameOwnership(snapshot, volume.project, user).check_volume_write(volume.name)
-        if options.volume is None:
+        if volume is None:
             self._check_may_enter(opened, self._resolve_running_task(options.target))
         self._check_access(opened, options)
+        if volume is not None:
+            snapshot = self._states.current().snapshot
+            check_editable(
+                snapshot, snapshot.volume_pins.get(VolumeKey(volume.project, volume.name))
+            )
         return node_id, OpenRelay(copy_to=options)
 
     def _check_may_enter(self, opened: Any, assigned: AssignedTask) -> None:

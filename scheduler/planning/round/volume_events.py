@@ -17,7 +17,7 @@ def volume_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
     """Yield events of volumes that start empty, use another copy, or were given up."""
     for key in sorted(differing_keys(before.volume_pins, after.volume_pins)):
         old, new = before.volume_pins.get(key), after.volume_pins.get(key)
-        if old is None or new is None:
+        if old is None or new is None or not old.generation:  # 0: a placeholder
             continue
         change = _describe_pin_change(
             old, new, pinned_node_name(before, old), pinned_node_name(after, new)

@@ -24,6 +24,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
+from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.views import (
     DeployKey,
@@ -389,6 +390,7 @@ class VolumePin:
         is_given_up: A user has given up the current copy while its node was lost.
         is_removed: The current copy no longer exists: the next task starts with an empty one.
         replication: None: this copy was never replicated.
+        operation: The running operation on it, or the last one; None: there was none.
     """
 
     project: str
@@ -403,10 +405,18 @@ class VolumePin:
     is_given_up: bool = False
     is_removed: bool = False
     replication: VolumeReplication | None = None
+    operation: VolumeOperation | None = None
+
+    @property
+    def running_operation(self) -> VolumeOperation | None:
+        """Its operation, unless that has ended."""
+        return self.operation if self.operation is not None and self.operation.step else None
 
     @property
     def is_held(self) -> bool:
-        """Whether no task may use it, because it is being converted, moved or reverted."""
+        """Whether an operation keeps all tasks from it, also one of a leader of 8a848b55."""
+        if self.operation is not None and self.operation.is_holding:
+            return True
         return self.replication is not None and (self.replication.is_held or self.is_reverting)
 
     @property

@@ -49,13 +49,14 @@ class VolumeReplication:
         holders: The nodes that receive its snapshots.
         leases: The leases that its node may be enforcing, oldest first.
         promotions: The earlier copies that it continues, oldest first, at most 16.
-        is_held: No task may use the volume: it is being converted or moved.
+        is_held: No task may use the volume; repeats its operation's hold for leaders of 8a848b55.
         problem: Why it is less protected than it should be; empty: it is not.
         addresses: Where the witnesses of `leases` were last seen.
         reverting_to: The snapshot that must replace its data before any task uses it; empty: none.
         anonymous_paths: Where its services keep files in anonymous volumes, at most 16.
         has_host_outlived_daemon: Its node's host has responded while the node was down, and the
             node has not connected since.
+        conversion_error: Why its conversion failed. Until the next apply, none stops its services.
     """
 
     is_pooled: bool = False
@@ -66,5 +67,6 @@ class VolumeReplication:
     problem: str = ""
     addresses: tuple[WitnessAddress, ...] = ()
     reverting_to: str = ""
+    conversion_error: str = ""
     anonymous_paths: tuple[AnonymousPath, ...] = ()
     has_host_outlived_daemon: bool = False

@@ -665,6 +665,7 @@ class VolumePin(_message.Message):
     IS_GIVEN_UP_FIELD_NUMBER: _builtins.int
     IS_REMOVED_FIELD_NUMBER: _builtins.int
     REPLICATION_FIELD_NUMBER: _builtins.int
+    OPERATION_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -695,6 +696,10 @@ class VolumePin(_message.Message):
     def replication(self) -> Global___VolumeReplication:
         """Absent: this copy was never replicated."""
 
+    @_builtins.property
+    def operation(self) -> Global___VolumeOperation:
+        """The running operation on it, or the last one. Absent: there was none."""
+
     def __init__(
         self,
         *,
@@ -710,16 +715,162 @@ class VolumePin(_message.Message):
         is_given_up: _builtins.bool = ...,
         is_removed: _builtins.bool = ...,
         replication: Global___VolumeReplication | None = ...,
+        operation: Global___VolumeOperation | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "replication", b"replication"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "operation", b"operation", "replication", b"replication"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__generation) -> _WhichOneofReturnType__generation | None: ...
 
 Global___VolumePin: _TypeAlias = VolumePin  # noqa: Y015
+
+@_typing.final
+class OperationError(_message.Message):
+    """Why an operation on a volume failed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CODE_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    HINT_FIELD_NUMBER: _builtins.int
+    code: _builtins.int
+    """A gRPC status code."""
+    message: _builtins.str
+    """What went wrong."""
+    hint: _builtins.str
+    """The next step; empty: none."""
+    def __init__(
+        self,
+        *,
+        code: _builtins.int = ...,
+        message: _builtins.str = ...,
+        hint: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "hint", b"hint", "message", b"message"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OperationError: _TypeAlias = OperationError  # noqa: Y015
+
+@_typing.final
+class VolumeOperation(_message.Message):
+    """An intent and its progress. The pins of all its volumes have the same record."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OPERATION_ID_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
+    IS_HOLDING_FIELD_NUMBER: _builtins.int
+    BY_FIELD_NUMBER: _builtins.int
+    IS_AUTOMATIC_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    LABEL_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    DISCARDS_OLD_DATA_FIELD_NUMBER: _builtins.int
+    SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
+    HAS_HELD_FIELD_NUMBER: _builtins.int
+    RESUMPTIONS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    IS_CANCELLED_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    LOSS_MAX_S_FIELD_NUMBER: _builtins.int
+    ACCEPTS_SIZE_FIELD_NUMBER: _builtins.int
+    operation_id: _builtins.str
+    """Its id; that of the request, if a user has asked for it."""
+    kind: _builtins.str
+    """What is done. Text, so that a pin with a kind of a later release stays readable."""
+    step: _builtins.str
+    """What is done next; empty: it has ended."""
+    is_holding: _builtins.bool
+    """No task may use its volumes during this step."""
+    by: _builtins.str
+    """The user who asked for it."""
+    is_automatic: _builtins.bool
+    """The leader has started it."""
+    node_id: _builtins.bytes
+    """The node that gets the data."""
+    label: _builtins.str
+    """Restore, fork: the name in commands of the volume that is written."""
+    source: _builtins.str
+    """Fork: PROJECT/VOLUME of the volume that is copied."""
+    discards_old_data: _builtins.bool
+    """Restore: the data that is replaced is not backed up."""
+    snapshot_id: _builtins.str
+    """Move: the snapshot with the last changes."""
+    has_held: _builtins.bool
+    """It has kept tasks from its volumes."""
+    resumptions: _builtins.int
+    """How often another leader has had to repeat this step."""
+    problem: _builtins.str
+    """What this step waits for, or why it is retried; at the end, what was left behind."""
+    is_cancelled: _builtins.bool
+    """A user has asked to end it."""
+    age_s: _builtins.float
+    """Recovery: the age of the replica."""
+    loss_max_s: _builtins.float
+    """Recovery: the seconds of writes that are lost at most. Absent: unknown."""
+    accepts_size: _builtins.bool
+    """Backup: it is not suspect, however small it is."""
+    @_builtins.property
+    def backup(self) -> _backup_pb2.BackupSelection:
+        """The backup target, and the backup that is read."""
+
+    @_builtins.property
+    def error(self) -> Global___OperationError:
+        """Absent: it has not failed."""
+
+    @_builtins.property
+    def kept_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The volumes that have the data which it replaced, as PROJECT/KEY."""
+
+    def __init__(
+        self,
+        *,
+        operation_id: _builtins.str = ...,
+        kind: _builtins.str = ...,
+        step: _builtins.str = ...,
+        is_holding: _builtins.bool = ...,
+        by: _builtins.str = ...,
+        is_automatic: _builtins.bool = ...,
+        node_id: _builtins.bytes | None = ...,
+        label: _builtins.str = ...,
+        source: _builtins.str = ...,
+        backup: _backup_pb2.BackupSelection | None = ...,
+        discards_old_data: _builtins.bool = ...,
+        snapshot_id: _builtins.str = ...,
+        has_held: _builtins.bool = ...,
+        resumptions: _builtins.int = ...,
+        problem: _builtins.str = ...,
+        is_cancelled: _builtins.bool = ...,
+        error: Global___OperationError | None = ...,
+        kept_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        age_s: _builtins.float = ...,
+        loss_max_s: _builtins.float | None = ...,
+        accepts_size: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s", "_node_id", b"_node_id", "backup", b"backup", "error", b"error", "loss_max_s", b"loss_max_s", "node_id", b"node_id"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s", "_node_id", b"_node_id", "accepts_size", b"accepts_size", "age_s", b"age_s", "backup", b"backup", "by", b"by", "discards_old_data", b"discards_old_data", "error", b"error", "has_held", b"has_held", "is_automatic", b"is_automatic", "is_cancelled", b"is_cancelled", "is_holding", b"is_holding", "kept_volumes", b"kept_volumes", "kind", b"kind", "label", b"label", "loss_max_s", b"loss_max_s", "node_id", b"node_id", "operation_id", b"operation_id", "problem", b"problem", "resumptions", b"resumptions", "snapshot_id", b"snapshot_id", "source", b"source", "step", b"step"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__loss_max_s: _TypeAlias = _typing.Literal["loss_max_s"]  # noqa: Y015
+    _WhichOneofArgType__loss_max_s: _TypeAlias = _typing.Literal["_loss_max_s", b"_loss_max_s"]  # noqa: Y015
+    _WhichOneofReturnType__node_id: _TypeAlias = _typing.Literal["node_id"]  # noqa: Y015
+    _WhichOneofArgType__node_id: _TypeAlias = _typing.Literal["_node_id", b"_node_id"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__loss_max_s) -> _WhichOneofReturnType__loss_max_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__node_id) -> _WhichOneofReturnType__node_id | None: ...
+
+Global___VolumeOperation: _TypeAlias = VolumeOperation  # noqa: Y015
 
 @_typing.final
 class ReplicaPromotion(_message.Message):
@@ -771,16 +922,19 @@ class VolumeReplication(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     ADDRESSES_FIELD_NUMBER: _builtins.int
     REVERTING_TO_FIELD_NUMBER: _builtins.int
+    CONVERSION_ERROR_FIELD_NUMBER: _builtins.int
     ANONYMOUS_PATHS_FIELD_NUMBER: _builtins.int
     HAS_HOST_OUTLIVED_DAEMON_FIELD_NUMBER: _builtins.int
     is_pooled: _builtins.bool
     """The copy is in its node's storage pool."""
     is_held: _builtins.bool
-    """No task may use the volume: it is being converted or moved."""
+    """No task may use the volume; repeats its operation's hold for leaders of 8a848b55."""
     problem: _builtins.str
     """Why it is less protected than it should be; empty: it is not."""
     reverting_to: _builtins.str
     """The snapshot that must replace its data before any task uses it; empty: none."""
+    conversion_error: _builtins.str
+    """Why its conversion failed. Until the next apply, none stops its services."""
     has_host_outlived_daemon: _builtins.bool
     """Its node's host has responded while the node was down, and the node has not connected since."""
     @_builtins.property
@@ -814,12 +968,13 @@ class VolumeReplication(_message.Message):
         problem: _builtins.str = ...,
         addresses: _abc.Iterable[_replication_pb2.WitnessAddress] | None = ...,
         reverting_to: _builtins.str = ...,
+        conversion_error: _builtins.str = ...,
         anonymous_paths: _abc.Iterable[Global___AnonymousPath] | None = ...,
         has_host_outlived_daemon: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "problem", b"problem", "promotions", b"promotions", "reverting_to", b"reverting_to"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses", "anonymous_paths", b"anonymous_paths", "conversion_error", b"conversion_error", "has_host_outlived_daemon", b"has_host_outlived_daemon", "holders", b"holders", "is_held", b"is_held", "is_pooled", b"is_pooled", "leases", b"leases", "problem", b"problem", "promotions", b"promotions", "reverting_to", b"reverting_to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -10,19 +10,19 @@ from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2
 from dray.convert import PAGE_ITEMS_MAX, from_proto
 from dray.convert.fields import LIST_ITEMS_MAX
-from dray.errors import InvalidRequest, PermissionDenied
-from dray.model import EventKind, EventLevel
+from dray.errors import InvalidRequest, PermissionDenied, Unavailable
 from dray.names import check_project_name
 from dray.scheduler.access.core.permissions import may_change
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
 from dray.scheduler.api.context import HandlerResult, StateProvider
-from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.ownership.names import NameOwnership
-from dray.scheduler.api.writes.handlers import WriteHandlers
+from dray.scheduler.api.writes.handlers import request_id_of
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
+from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.volumes.api.calls import OperationCalls, draft_operation
 from dray.scheduler.volumes.api.streaming import Emit
 from dray.scheduler.volumes.backups.core import catalog, restore_plan
 from dray.scheduler.volumes.backups.core.status import describe_protected_volumes
@@ -30,10 +30,13 @@ from dray.scheduler.volumes.backups.core.targets import find_target
 from dray.scheduler.volumes.backups.core.volumes import (
     PolicyVolume,
     find_policy_volume,
+    list_saved_together,
     refuse_if_per_replica,
+    require_pin,
 )
 from dray.scheduler.volumes.backups.operations import BackupOperations
-from dray.scheduler.volumes.backups.restore import RestorePlan, restore_on_node, save_replaced_data
+from dray.scheduler.volumes.core.nodes import ClusterView
+from dray.scheduler.volumes.core.operations import Kind
 from dray.scheduler.volumes.core.recovery import lost_volume_warnings
 from dray.views import (
     BackupSelection,
@@ -54,18 +57,24 @@ class VolumeBackupHandlers:
     """One scheduler's API for the backups of volumes."""
 
     def __init__(
-        self, operations: BackupOperations, states: StateProvider, writes: WriteHandlers
+        self, operations: BackupOperations, states: StateProvider, calls: OperationCalls
     ) -> None:
         """Store the dependencies."""
         self._operations = operations
         self._states = states
-        self._writes = writes
+        self._calls = calls
 
     async def list_protected(
         self, request: cluster_pb2.ListProtectedVolumesRequest
     ) -> HandlerResult:
         """List the volumes that have a policy."""
-        state, running = self._states.current(), self._operations.activity.progress_by_volume
+        state, leader = self._states.current(), self._calls.last_leader
+        running = {
+            key: progress
+            for key, pin in state.snapshot.volume_pins.items()
+            if (operation := pin.running_operation) and operation.backup
+            if leader and (progress := leader.runner.find_progress(pin))
+        }
         volumes = describe_protected_volumes(state.snapshot, request.project, running)
         listed = tuple(islice(volumes, LIST_ITEMS_MAX))
         return HandlerResult(ListProtectedVolumesResponse(volumes=listed), state)
@@ -92,9 +101,17 @@ class VolumeBackupHandlers:
     async def back_up(self, request: cluster_pb2.BackUpVolumeRequest, emit: Emit) -> None:
         """Back up a volume now."""
         volume = self._find_volume(request, request.project, request.volume)
-        await self._operations.back_up(
-            volume,
-            self._find_target(volume, request.target),
+        selection = BackupSelection(target=self._find_target(volume, request.target).name)
+        intent = VolumeOperation(
+            kind=Kind.BACKUP,
+            label=volume.label,
+            backup=selection,
+            accepts_size=request.accepts_size,
+        )
+        keys = list_saved_together(self._states.current().snapshot, volume)
+        await self._calls.watch(
+            volume.key,
+            await self._calls.start(request, keys, intent),
             lambda progress: emit(BackUpVolumeResponse(progress=progress)),
             lambda saved: emit(BackUpVolumeResponse(saved=saved)),
         )
@@ -103,53 +120,39 @@ class VolumeBackupHandlers:
         """Run a service's health check on a backup."""
         volume = self._find_volume(request, request.project, request.volume)
         selection = from_proto(request.selection, BackupSelection, name="selection")
-        backup, summary = await self._operations.verify(
-            volume,
-            self._find_target(volume, selection.target),
-            selection,
-            lambda progress: emit(VerifyBackupResponse(progress=progress)),
+        selection = replace(selection, target=self._find_target(volume, selection.target).name)
+        require_pin(volume)
+        intent = VolumeOperation(kind=Kind.VERIFY, label=volume.label, backup=selection)
+        operation_id = await self._calls.start(request, [volume.key], intent)
+        report = self._calls.leader.runner.report_of(operation_id)
+        await self._calls.watch(
+            volume.key, operation_id, lambda progress: emit(VerifyBackupResponse(progress=progress))
         )
-        emit(VerifyBackupResponse(backup=backup, summary=summary))
+        if report.verified is None:
+            raise Unavailable("another leader has verified the backup", hint="see `dray volume ls`")
+        emit(VerifyBackupResponse(backup=report.verified[0], summary=report.verified[1]))
 
     async def restore(self, request: cluster_pb2.RestoreVolumeRequest, emit: Emit) -> None:
         """Restore a volume on a node, and make that copy the current one."""
-        operations = self._operations
-        plan = await self._plan_restore(request)
-        emit(self._describe_plan(plan))
+        calls, volume = self._calls, self._find_volume(request, request.project, request.volume)
+        emit(await calls.find_earlier_reply(request) or await self._store_restore(request, volume))
         if request.write.dry_run:
             return
-        async with operations.activity.claim(
-            plan.target.name,
-            [plan.volume],
+        await calls.watch(
+            volume.key,
+            request_id_of(request.write),
             lambda progress: emit(RestoreVolumeResponse(progress=progress)),
-        ) as update:
-            if not request.discards_old_data:
-                await save_replaced_data(
-                    operations, plan, update, lambda saved: emit(RestoreVolumeResponse(saved=saved))
-                )
-            await restore_on_node(operations, plan, update)
-            nodes = operations.repositories.observe_nodes()
-
-            def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-                key, node_id = plan.volume.key, plan.node.node_id
-                return restore_plan.pin_restored_volume(snapshot, nodes, key, node_id, call)
-
-            result = await self._writes.commit_or_dry_run(request, draft)
-        event = EventDraft(
-            EventKind.VOLUME,
-            EventLevel.INFO,
-            plan.volume.display_name,
-            f"restored on {plan.node.name} from backup {plan.snapshot.snapshot_id[:8]}",
-            "volume restored",
-            by=parse_user_name(request.header.caller),
+            lambda saved: emit(RestoreVolumeResponse(saved=saved)),
         )
-        await operations.results.commit(lambda _: ((), (event,)))
-        warnings = tuple(lost_volume_warnings(result.state.snapshot, nodes, request.project))
+        view = calls.leader.term.view()
+        warnings = tuple(lost_volume_warnings(view.snapshot, view.observed.nodes, request.project))
         emit(RestoreVolumeResponse(ResponseHeader(warnings=warnings)))
 
-    async def _plan_restore(self, request: cluster_pb2.RestoreVolumeRequest) -> RestorePlan:
+    async def _store_restore(
+        self, request: cluster_pb2.RestoreVolumeRequest, volume: PolicyVolume
+    ) -> RestoreVolumeResponse:
+        """Choose the node and the backup, and store the operation; return its plan."""
         snapshot, user = self._states.current().snapshot, parse_user_name(request.header.caller)
-        volume = self._find_volume(request, request.project, request.volume)
         source_project = request.source_project or request.project
         if user and (
             user not in snapshot.users or not may_change(snapshot.users[user], source_project)
@@ -157,9 +160,7 @@ class VolumeBackupHandlers:
             raise PermissionDenied(f"{user} may not read the backups of {source_project[:100]}")
         source = self._find_volume(request, source_project, request.source_volume or request.volume)
         is_tenant = find_tenant(snapshot, user) is not None
-        destination = restore_plan.describe_destination(
-            snapshot, volume, may_be_undeclared=not is_tenant
-        )
+        restore_plan.describe_destination(snapshot, volume, may_be_undeclared=not is_tenant)
         nodes = self._operations.repositories.observe_nodes()
         node = restore_plan.choose_restore_node(snapshot, nodes, volume, request.node)
         restore_plan.refuse_if_in_use(snapshot, nodes, volume.key)
@@ -167,17 +168,28 @@ class VolumeBackupHandlers:
         target = self._find_target(source, selection.target)
         snapshots = await self._operations.list_project_snapshots(target, source_project, [node])
         chosen = catalog.select_backup(snapshots, source, selection, snapshot.cluster)
-        return RestorePlan(volume, replace(destination, node=node.name), node, target, chosen)
-
-    def _describe_plan(self, plan: RestorePlan) -> RestoreVolumeResponse:
-        snapshot, pin = self._states.current().snapshot, plan.volume.pin
-        nodes = self._operations.repositories.observe_nodes()
-        return RestoreVolumeResponse(
-            backup=catalog.describe_snapshot(plan.snapshot, plan.target.name, snapshot.cluster),
-            node=plan.node.name,
+        intent = VolumeOperation(
+            kind=Kind.RESTORE,
+            node_id=node.node_id,
+            label=volume.label,
+            backup=BackupSelection(chosen.snapshot_id, target=target.name),
+            discards_old_data=request.discards_old_data,
+        )
+        pin = volume.pin
+        plan = RestoreVolumeResponse(
+            backup=catalog.describe_snapshot(chosen, target.name, snapshot.cluster),
+            node=node.name,
             previous_node=pinned_node_name(snapshot, pin) if pin else "",
             is_previous_node_lost=pin is not None and is_node_lost(snapshot, nodes, pin.node_id),
         )
+
+        def draft(view: ClusterView, call: WriteContext) -> Draft:
+            made = draft_operation(view.snapshot, [volume.key], intent, plan, call)
+            restore_plan.refuse_if_in_use(view.snapshot, view.observed.nodes, volume.key)
+            return made
+
+        reply: RestoreVolumeResponse = await self._calls.store(request, draft)
+        return reply
 
     def _find_volume(self, request: Any, project: str, name: str) -> PolicyVolume:
         user = parse_user_name(request.header.caller)

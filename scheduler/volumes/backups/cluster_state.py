@@ -43,7 +43,7 @@ class ClusterStateBackups:
             DrayError: It failed.
         """
         operations = self._operations
-        async with operations.activity.claim(target.name, (), on_progress), self._lock:
+        async with operations.activity.share(target.name), self._lock:
             started_s = operations.environment.clock.unix_s()
             try:
                 saved = await self._save(target, on_progress)

@@ -11,7 +11,7 @@ from typing import Final
 
 from dray.clock import sleep_in_step
 from dray.compose.project.extensions.schedule import expand_shorthand
-from dray.errors import DeadlineExceeded, DrayError
+from dray.errors import DeadlineExceeded, DrayError, ErrorCode
 from dray.model import ONLY_BY_HAND, NodeCondition
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
@@ -19,16 +19,22 @@ from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import backup_status_key
+from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.store.interface import Compare, Delete, Operation, Put
-from dray.scheduler.volumes.backups.activity import VolumeBusy
+from dray.scheduler.store.interface import Delete, Operation, Put
 from dray.scheduler.volumes.backups.cluster_state import ClusterStateBackups
 from dray.scheduler.volumes.backups.core.admission import RunSlot, is_slow, may_start
 from dray.scheduler.volumes.backups.core.history import is_due
 from dray.scheduler.volumes.backups.core.status import find_status, list_missing_target_events
-from dray.scheduler.volumes.backups.core.volumes import PolicyVolume, list_policy_volumes
+from dray.scheduler.volumes.backups.core.volumes import (
+    PolicyVolume,
+    list_policy_volumes,
+    list_saved_together,
+)
 from dray.scheduler.volumes.backups.expiry import expire_backups
 from dray.scheduler.volumes.backups.operations import BackupOperations
+from dray.scheduler.volumes.core.operations import Kind, VolumeBusy, raise_if_failed
+from dray.scheduler.volumes.runner import Runner
 from dray.views import BackupSelection, RunHistory
 
 __all__ = ["BackupLoop"]
@@ -64,12 +70,12 @@ class BackupLoop:
     """The schedule of one term."""
 
     def __init__(
-        self, operations: BackupOperations, cluster: ClusterStateBackups, fence: Compare
+        self, operations: BackupOperations, cluster: ClusterStateBackups, runner: Runner
     ) -> None:
         """Store the dependencies."""
         self._operations = operations
         self._cluster = cluster
-        self._fence = fence
+        self._runner = runner
         self._clock = operations.environment.clock
         self._began_s = self._clock.monotonic_s()
         self._running: dict[tuple[str, ...], _Run] = {}
@@ -82,19 +88,15 @@ class BackupLoop:
     async def run(self) -> None:
         """Poll until cancelled."""
         operations = self._operations
-        operations.results.fence = self._fence
-        try:
-            async with asyncio.TaskGroup() as group:
-                while True:
-                    await sleep_in_step(self._clock, POLL_INTERVAL_S)
-                    with contextlib.suppress(DrayError):  # the mirror resyncs, or the term ends
-                        snapshot = operations.environment.mirror.snapshot
-                        await self._warn_of_missing_targets(snapshot)
-                        if snapshot.backup_targets or snapshot.backup_statuses:
-                            await operations.results.commit(self._list_status_changes)
-                            await self._start_due_runs(group)
-        finally:
-            operations.results.fence = None
+        async with asyncio.TaskGroup() as group:
+            while True:
+                await sleep_in_step(self._clock, POLL_INTERVAL_S)
+                with contextlib.suppress(DrayError):  # the mirror resyncs, or the term ends
+                    snapshot = operations.environment.mirror.snapshot
+                    await self._warn_of_missing_targets(snapshot)
+                    if snapshot.backup_targets or snapshot.backup_statuses:
+                        await operations.results.commit(self._list_status_changes)
+                        await self._start_due_runs(group)
 
     async def _warn_of_missing_targets(self, snapshot: Snapshot) -> None:
         """Record an event for each policy without a target, once per term."""
@@ -126,7 +128,7 @@ class BackupLoop:
         return changes[:_STATUS_WRITES_MAX], ()
 
     async def _start_due_runs(self, group: asyncio.TaskGroup) -> None:
-        activity, snapshot = self._operations.activity, self._operations.environment.mirror.snapshot
+        snapshot = self._operations.environment.mirror.snapshot
         targets, now_s = snapshot.backup_targets, self._clock.monotonic_s()
         held = {name for name, target in targets.items() if await self._expire(group, target)}
         snapshot = self._operations.environment.mirror.snapshot
@@ -136,7 +138,7 @@ class BackupLoop:
                 run.name in self._running
                 or run.target in held
                 or not may_start(run.to_slot(now_s), running)
-                or (run.volume is not None and run.volume.key in activity.progress_by_volume)
+                or (run.volume and run.volume.pin and run.volume.pin.running_operation)
             ):
                 continue
             self._running[run.name] = replace(run, began_s=now_s)
@@ -146,7 +148,7 @@ class BackupLoop:
         started_s = self._clock.unix_s()
         try:
             await run.start()
-        except VolumeBusy:  # a user's operation has another volume of its group
+        except VolumeBusy:  # it stays due
             return
         except DrayError as error:  # its result is stored
             self._operations.environment.log.warning(
@@ -160,10 +162,28 @@ class BackupLoop:
             del self._running[run.name]
         self._started_unix_s[run.name] = started_s
 
+    async def _operate(self, kind: Kind, volume: PolicyVolume, target: BackupTargetRecord) -> None:
+        """Store a backup or a verification, and wait for its end.
+
+        Raises:
+            VolumeBusy: Another operation has one of the volumes, or has interrupted this one.
+        """
+        runner, snapshot = self._runner, self._operations.environment.mirror.snapshot
+        keys = list_saved_together(snapshot, volume) if kind is Kind.BACKUP else [volume.key]
+        selection = BackupSelection(target=target.name)
+        intent = VolumeOperation(kind=kind, is_automatic=True, label=volume.label, backup=selection)
+        try:
+            ended = await runner.follow(volume.key, await runner.start(keys, intent))
+        except DrayError as error:
+            raise VolumeBusy(error.message) from error
+        if ended.error and ended.error.code == ErrorCode.ABORTED.value and not ended.is_cancelled:
+            raise VolumeBusy(ended.error.message)
+        raise_if_failed(ended)
+
     def _is_in_hook(self, run: _Run) -> bool:
         """Return whether a run waits for a hook, during which it does not use its repository."""
-        progress_by_volume = self._operations.activity.progress_by_volume
-        progress = progress_by_volume.get(run.volume.key) if run.volume else None
+        pins = self._operations.environment.mirror.snapshot.volume_pins
+        progress = self._runner.find_progress(pins.get(run.volume.key)) if run.volume else None
         return progress is not None and progress.step.endswith(" hook")
 
     async def _expire(self, group: asyncio.TaskGroup, target: BackupTargetRecord) -> bool:
@@ -235,18 +255,17 @@ class BackupLoop:
         target: BackupTargetRecord,
         status: BackupStatus,
     ) -> Iterator[_Run]:
-        operations, policy, since_s = self._operations, volume.policy, status.since_unix_s
-        start: Callable[[], Awaitable[object]]
+        policy, since_s = volume.policy, status.since_unix_s
         name, history = ("backup", volume.display_name), status.backups
         if self._is_due(name, policy.schedule, policy.timezone, history, since_s):
-            start = partial(operations.back_up, volume, target, _ignore, _ignore)
+            start = partial(self._operate, Kind.BACKUP, volume, target)
             last_s = max(history.succeeded_unix_s, history.failed_unix_s)
             yield _Run(name, target.name, node_id, last_s, start, volume)
         name, history = ("verification", volume.display_name), status.verifications
         if status.backups.succeeded_unix_s and self._is_due(
             name, policy.verify, policy.timezone, history, since_s, VERIFICATION_RETRIES_MAX
         ):
-            start = partial(operations.verify, volume, target, BackupSelection(), _ignore)
+            start = partial(self._operate, Kind.VERIFY, volume, target)
             last_s = max(history.succeeded_unix_s, history.failed_unix_s)
             yield _Run(name, target.name, node_id, last_s, start, volume)
 

@@ -58,14 +58,14 @@ class BackupOperations:
 
     async def back_up(
         self,
-        volume: PolicyVolume,
+        group: Sequence[PolicyVolume],
         target: BackupTargetRecord,
         on_progress: OnProgress,
         on_saved: Callable[[SavedBackup], None],
         *,
         accepts_size: bool = False,
     ) -> None:
-        """Back up a volume and its group, and store the results.
+        """Back up some volumes of one node at one instant, and store the results.
 
         With `accepts_size`, the backups are not suspect, however small they are.
 
@@ -73,7 +73,6 @@ class BackupOperations:
             DrayError: It failed; `on_saved` has got the backups that are complete.
         """
         snapshot = self.environment.mirror.snapshot
-        group = group_with(snapshot, volume) if volume.pin and not volume.pin.export else [volume]
         saved: dict[str, SavedSnapshot] = {}
 
         def collect(report: BackupReport) -> None:
@@ -82,14 +81,14 @@ class BackupOperations:
                 self.activity.changed_targets.add(target.name)
                 on_saved(self.describe_saved(report.saved, target))
 
-        async with self.activity.claim(target.name, group, on_progress) as update:
+        async with self.activity.share(target.name):
             started_s = self.environment.clock.unix_s()
             try:
-                node = self._find_data_node(snapshot, volume)
+                node = self._find_data_node(snapshot, group[0])
                 job = await self.repositories.prepare_job(target)
                 plan = replace(self._plan_backup(snapshot, group), accepts_size=accepts_size)
                 job = replace(job, back_up=plan)
-                await self.repositories.run(node, job, update, collect)
+                await self.repositories.run(node, job, on_progress, collect)
                 if any(member.name_on_node not in saved for member in group):
                     raise PeerMisbehaved(f"node {node.name} reported no backup")
             except DrayError as error:
@@ -148,10 +147,10 @@ class BackupOperations:
             DrayError: It could not be restored or checked, or the check failed.
         """
         is_newest = not selection.backup_id and selection.until_unix_s is None
-        async with self.activity.claim(target.name, [volume], on_progress) as update:
+        async with self.activity.share(target.name):
             started_s = self.environment.clock.unix_s()
             try:
-                result = await self._run_verification(volume, target, selection, update)
+                result = await self._run_verification(volume, target, selection, on_progress)
             except DrayError as error:
                 if is_newest:
                     await self.results.record_verification(volume, target.spec.url, error)

@@ -2,50 +2,28 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-
 from dray.cluster.replication import PoolSnapshot
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import VolumeSpec, is_in_engine
-from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
 from dray.scheduler.planning.reconcile.data.users import list_services
-from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.volumes.backups.core import restore_plan
 from dray.scheduler.volumes.backups.core.volumes import PolicyVolume
 from dray.scheduler.volumes.core.groups import GroupVolume, VolumeGroup, list_groups
-from dray.scheduler.volumes.core.moves import check_placement, pin_draft
+from dray.scheduler.volumes.core.moves import check_placement
 from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.scheduler.volumes.core.promotion import Takeover, promote_volumes
-from dray.scheduler.volumes.core.releases import pin_new_lineage
-from dray.views import ForkVolumeResponse
 
-__all__ = ["ForkPlan", "draft_fork_pin", "plan_fork"]
+__all__ = ["build_fork_pin", "check_fork", "find_fork_source"]
 
 
-@dataclass(frozen=True, slots=True)
-class ForkPlan:
-    """A fork that may be made.
-
-    Attributes:
-        source: The volume that is copied.
-        key: The destination.
-        spec: Its name, key and labels.
-        group: Its group; None: it is not replicated.
-        warnings: What the user should know before agreeing.
-    """
-
-    source: GroupVolume
-    key: VolumeKey
-    spec: VolumeSpec
-    group: VolumeGroup | None
-    warnings: tuple[str, ...]
-
-
-def plan_fork(
+def check_fork(
     view: ClusterView, source: PolicyVolume, destination: PolicyVolume, *, is_tenant: bool
-) -> ForkPlan:
-    """Check a fork by the rules of a restore on the source's node.
+) -> tuple[NodeId, tuple[str, ...]]:
+    """Check a fork by the rules of a restore on the source's node; return that, and warnings.
 
     Raises:
         DrayError: It is refused.
@@ -69,12 +47,10 @@ def plan_fork(
         raise FailedPrecondition(
             f"{destination.display_name} is not a volume that Docker stores on its node"
         )
-    for volume in (source, destination):
-        if volume.pin is not None and volume.pin.is_held:
-            raise FailedPrecondition(
-                f"{volume.display_name} is being moved, converted or reverted",
-                hint="retry when that has finished",
-            )
+    if original.pin.is_held:
+        raise FailedPrecondition(
+            f"{source.display_name} is being moved or replaced", hint="retry when that has finished"
+        )
     node_id = original.pin.node_id
     if not view.is_connected(node_id):
         raise FailedPrecondition(
@@ -100,31 +76,28 @@ def plan_fork(
         for volume in siblings
         if volume is not original
     )
-    return ForkPlan(original, key, spec, groups.get(key), tuple(warnings))
+    return node_id, tuple(warnings)
 
 
-def draft_fork_pin(
-    view: ClusterView,
-    plan: ForkPlan,
-    snapshot_id: str,
-    reply: ForkVolumeResponse,
-    call: WriteContext,
-) -> Draft:
-    """Make the fork the current copy. A replicated destination gets a new lineage.
+def find_fork_source(snapshot: Snapshot, volume: PolicyVolume) -> GroupVolume | None:
+    """Return a volume that has snapshots; None: it is not replicated."""
+    replicated = (item for group in list_groups(snapshot) for item in group.replicated)
+    return next((item for item in replicated if item.key == volume.key), None)
+
+
+def build_fork_pin(
+    view: ClusterView, key: VolumeKey, spec: VolumeSpec, node_id: NodeId, snapshot_id: str
+) -> VolumePin:
+    """Return the pin that makes a fork the current copy. A replicated one gets a new lineage.
 
     Raises:
         FailedPrecondition: A service has started on another copy meanwhile.
     """
-    snapshot, nodes, node_id = view.snapshot, view.observed.nodes, plan.source.pin.node_id
-    old = snapshot.volume_pins.get(plan.key)
-    if old is None or old.is_removed or not (old.replication and old.replication.is_pooled):
-        draft = restore_plan.pin_restored_volume(snapshot, nodes, plan.key, node_id, call)
-        return replace(draft, reply=reply)
-    volume = GroupVolume(plan.spec, old)
-    if old.node_id == node_id:
-        pin = pin_new_lineage(snapshot, volume.pin, snapshot_id, call.now_unix_s)
-    else:  # as in a failover: the old node stays fenced, and sets its copy aside
-        restore_plan.refuse_if_in_use(snapshot, nodes, plan.key)
-        takeover = Takeover(node_id, PoolSnapshot(snapshot_id), None)
-        pin = promote_volumes(view, VolumeGroup((volume,), {}), takeover)[0].pin
-    return pin_draft(snapshot, pin, reply)
+    old = view.snapshot.volume_pins[key]
+    is_pooled = old.replication is not None and old.replication.is_pooled
+    if old.is_removed or not is_pooled or old.node_id == node_id:
+        return restore_plan.build_restored_pin(view, key, node_id, snapshot_id)
+    # As in a failover: the old node stays fenced, and sets its copy aside.
+    restore_plan.refuse_if_in_use(view.snapshot, view.observed.nodes, key)
+    takeover = Takeover(node_id, PoolSnapshot(snapshot_id), None)
+    return promote_volumes(view, VolumeGroup((GroupVolume(spec, old),), {}), takeover)[0].pin

@@ -1,4 +1,4 @@
-"""Finds the services whose spec mounts a volume, whether or not they have a container now."""
+"""Adds to the volumes that a node lists what the store knows: their services and operations."""
 
 from __future__ import annotations
 
@@ -8,13 +8,26 @@ from typing import Final
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.model import JOB_KINDS, ServiceKey, ServiceRecord
+from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.users import list_services
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.volumes.core.operations import describe
 from dray.views import StoredVolume
 
-__all__ = ["with_mounting_services"]
+__all__ = ["with_mounting_services", "with_running_operation"]
 
 _SERVICES_PER_VOLUME_MAX: Final = 10
+
+
+def with_running_operation(
+    snapshot: Snapshot, node_id: NodeId, volume: StoredVolume
+) -> StoredVolume:
+    """Return a node's volume with the operation that reads or writes this copy."""
+    pin = snapshot.volume_pins.get(VolumeKey(volume.project, volume.name))
+    if pin is None or (operation := pin.running_operation) is None:
+        return volume
+    is_involved = node_id in (pin.node_id, operation.node_id)
+    return replace(volume, operation=describe(operation)) if is_involved else volume
 
 
 def with_mounting_services(

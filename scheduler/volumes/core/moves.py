@@ -1,11 +1,13 @@
-"""Re-pins a volume to the node that it was copied to."""
+"""Checks whether a volume may move to a node, and drafts users' writes of pins."""
 
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Collection
 
 from dray.errors import FailedPrecondition, NotFound
-from dray.model import NodeRecord, ServiceKey, StoreRevision, is_in_engine
+from dray.model import NodeRecord, ServiceKey, StoreRevision, VolumeSpec, is_in_engine
+from dray.names import NodeId
 from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.api.writes.core.ownership.names import NameOwnership
@@ -24,10 +26,13 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Put
+from dray.scheduler.volumes.core.operations import check_editable
 from dray.templates.swarm import could_expand_to
 from dray.views import MoveVolumeResponse
 
 __all__ = [
+    "add_pins",
+    "check_move",
     "check_placement",
     "move_volume",
     "pin_draft",
@@ -67,9 +72,26 @@ def move_volume(
         FailedPrecondition: Its data is not on a node; a service that mounts it cannot run on the
             node, or has tasks that may write to the old copy; or the node has a stale copy.
     """
+    key, node_id = VolumeKey(project, volume), find_node(snapshot, node).node_id
+    check_move(snapshot, observed or {}, key, node_id, call.user)
+    pin = pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=True)
+    return pin_draft(snapshot, pin, MoveVolumeResponse())
+
+
+def check_move(
+    snapshot: Snapshot,
+    observed: NodeObservations,
+    key: VolumeKey,
+    node_id: NodeId,
+    user: str | None = None,
+) -> VolumeSpec:
+    """Return the declaration of a volume that may move now; `user` None: it was authorized before.
+
+    Raises:
+        DrayError: See `move_volume`.
+    """
+    project, volume, target = key.project, key.volume, find_node(snapshot, node_id)
     refuse_if_unreadable(snapshot, project=project)
-    target = find_node(snapshot, node)
-    node_id = target.node_id
     record = snapshot.projects.get(project)
     declared = [spec for spec in record.spec.volumes if not spec.external] if record else []
     moved = next((spec for spec in declared if spec.name == volume), None)
@@ -83,14 +105,14 @@ def move_volume(
         raise NotFound(
             f"project {project} declares no volume {volume}", hint="see `dray volume ls`"
         )
-    NameOwnership(snapshot, project, call.user).check_volume_write(volume)
+    if user is not None:
+        NameOwnership(snapshot, project, user).check_volume_write(volume)
     if not is_in_engine(moved.driver, moved.driver_opts):
         raise FailedPrecondition(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"
         )
-    key = VolumeKey(project, volume)
     # Before asking the user to stop them.
-    check_placement(snapshot, list_services(snapshot, key), target, observed or {}, action="move")
+    check_placement(snapshot, list_services(snapshot, key), target, observed, action="move")
     for _, task in list_tasks(snapshot, key):
         raise volume_in_use_error(task.slot.service_key)
     old = snapshot.volume_pins.get(key)
@@ -101,8 +123,7 @@ def move_volume(
             hint=f"remove it with `dray volume rm {label} --node {name}`, or use it with "
             f"`dray volume recover {label} --from {name}`",
         )
-    pin = pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=True)
-    return pin_draft(snapshot, pin, MoveVolumeResponse())
+    return moved
 
 
 def check_placement(
@@ -137,10 +158,32 @@ def check_placement(
 
 
 def pin_draft(snapshot: Snapshot, pin: VolumePin, reply: object) -> Draft:
-    """Return the write of a pin, which holds only if nobody else has changed it."""
-    key = volume_key(pin.project, pin.volume)
-    revision = snapshot.mod_revisions.get(key, StoreRevision(0))
-    unchanged = Compare(key, CompareField.MOD_REVISION, revision)
-    pins = {**snapshot.volume_pins, VolumeKey(pin.project, pin.volume): pin}
-    after = dataclasses.replace(snapshot, volume_pins=pins)
-    return Draft((unchanged,), (Put(key, encode(pin)),), after, reply, pin.project)
+    """Return a user's direct change of a pin.
+
+    Raises:
+        VolumeBusy: An operation is changing the volume.
+    """
+    check_editable(snapshot, snapshot.volume_pins.get(VolumeKey(pin.project, pin.volume)))
+    return add_pins(snapshot, Draft((), (), snapshot, reply, pin.project), [pin])
+
+
+def add_pins(snapshot: Snapshot, draft: Draft, pins: Collection[VolumePin]) -> Draft:
+    """Add pins to a write, which then holds only if they have not changed since the snapshot."""
+    if not pins:
+        return draft
+    puts = [Put(volume_key(pin.project, pin.volume), encode(pin)) for pin in pins]
+    revisions = (snapshot.mod_revisions.get(put.key, StoreRevision(0)) for put in puts)
+    unchanged = (
+        Compare(put.key, CompareField.MOD_REVISION, revision)
+        for put, revision in zip(puts, revisions, strict=True)
+    )
+    after = {
+        **draft.snapshot_after.volume_pins,
+        **{VolumeKey(p.project, p.volume): p for p in pins},
+    }
+    return dataclasses.replace(
+        draft,
+        compares=(*draft.compares, *unchanged),
+        operations=(*draft.operations, *puts),
+        snapshot_after=dataclasses.replace(draft.snapshot_after, volume_pins=after),
+    )

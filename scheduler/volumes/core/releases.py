@@ -6,7 +6,7 @@ tasks away until it is in place, so whichever scheduler leads can finish the rev
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -20,6 +20,7 @@ from dray.scheduler.api.writes.core.project_revert import revert_project
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.reverts import is_task_undone, waits_for_reverted_data
 from dray.scheduler.planning.reconcile.data.users import list_tasks
+from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -28,8 +29,9 @@ from dray.scheduler.volumes.core.groups import (
     lineage_of,
     list_groups,
 )
-from dray.scheduler.volumes.core.moves import pin_draft
+from dray.scheduler.volumes.core.moves import add_pins
 from dray.scheduler.volumes.core.nodes import ClusterView
+from dray.scheduler.volumes.core.operations import Kind, begin
 from dray.scheduler.volumes.core.promotion import PROMOTIONS_MAX
 from dray.scheduler.volumes.core.snapshots import RELEASE_PREFIX, find_in_report
 from dray.views import RevertProjectDataResponse
@@ -142,17 +144,10 @@ def draft_data_revert(
     volumes = [volume for group in groups for volume in group.replicated]
     mounting = {key.service for group in groups for key in group.services}
     _refuse_running_runs(snapshot, project, mounting | {s.service for s in draft.reply.services})
-    for volume in volumes:
-        pin = pin_new_lineage(snapshot, volume.pin, chosen.snapshot_id, call.now_unix_s)
-        assert pin.replication is not None
-        pin = replace(pin, replication=replace(pin.replication, reverting_to=chosen.snapshot_id))
-        pinning = pin_draft(draft.snapshot_after, pin, None)
-        draft = replace(
-            draft,
-            compares=(*draft.compares, *pinning.compares),
-            operations=(*draft.operations, *pinning.operations),
-            snapshot_after=pinning.snapshot_after,
-        )
+    pins = [pin for g in groups for pin in _begin_revert(snapshot, g, chosen.snapshot_id, call)]
+    # An interrupted backup may span several groups; the revert's own pins come last.
+    pins.sort(key=lambda pin: pin.is_reverting)
+    draft = add_pins(snapshot, draft, {pin.volume: pin for pin in pins}.values())
     names = tuple(volume.display_name for volume in volumes)
     reply = RevertProjectDataResponse(
         services=draft.reply.services,
@@ -163,6 +158,27 @@ def draft_data_revert(
         unchanged_volumes=tuple(sorted(_list_data(draft.snapshot_after, project) - set(names))),
     )
     return replace(draft, reply=reply)
+
+
+def _begin_revert(
+    snapshot: Snapshot, group: VolumeGroup, snapshot_id: str, call: WriteContext
+) -> Iterator[VolumePin]:
+    """Yield the pins that store the revert of one group."""
+    keys = [volume.key for volume in group.replicated]
+    if any(volume.pin.is_reverting for volume in group.volumes):
+        raise FailedPrecondition(
+            f"the data of {group.display_name} is being reverted already",
+            hint=f"the leader finishes that; see `dray volume ls -p {group.key.project}`",
+        )
+    intent = VolumeOperation(f"{call.request_id}-{group.key.volume}", Kind.REVERT, by=call.user)
+    for pin in begin(snapshot, keys, intent):
+        if VolumeKey(pin.project, pin.volume) in keys:
+            new = pin_new_lineage(snapshot, pin, snapshot_id, call.now_unix_s)
+            assert new.replication is not None
+            state = replace(new.replication, reverting_to=snapshot_id)
+            yield replace(new, replication=state, operation=pin.operation)
+        else:
+            yield pin
 
 
 def _refuse_running_runs(snapshot: Snapshot, project: str, affected: set[str]) -> None:

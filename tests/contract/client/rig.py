@@ -240,7 +240,7 @@ class ApiScheduler:
             environment,
             lambda address: client_channel(address, issued.client_tls() if issued else None),
         )
-        self.syncs, self.backups, self.alerts = service.syncs, service.backups, service.alerts
+        self.syncs, self.volumes, self.alerts = service.syncs, service.volumes, service.alerts
         service.add_to(bound.server)
         loops = [self.mirror.run()]
         if issued is not None:

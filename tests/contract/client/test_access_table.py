@@ -54,6 +54,7 @@ TABLE = {
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,
+    "TransferVolume CancelVolumeOperation "
     "PromoteReplica ForkVolume SnapshotProject RevertProjectData": WRITERS,
     "SetSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",

@@ -15,6 +15,7 @@ from dray.errors import DrayError, FailedPrecondition, Unimplemented
 from dray.model import (
     BackupPolicy,
     ConstraintOp,
+    Epoch,
     Mount,
     MountKind,
     NodeCondition,
@@ -125,8 +126,14 @@ async def shop(schedule="never"):
                 VolumePin("shop", name, node_id(2), 5, True) for name in ("shop_data", "shop_wal")
             ]
             await made.write(*(Put(keys.volume_key("shop", p.volume), encode(p)) for p in pins))
-            await made.assign({1: [a_task(9, a_slot(1, "x"))], 2: [a_task(1, a_slot(1, "db"))]})
-            async with run_in_background(made.first.backups.run_schedule(FENCE)):
+            await made.assign(
+                {1: [a_task(9, a_slot(1, "x", "other"))], 2: [a_task(1, a_slot(1, "db"))]}
+            )
+            loops = made.first.volumes.begin_term(FENCE, Epoch(1, 1))
+            async with (
+                run_in_background(loops["volume backups"]()),
+                run_in_background(loops["volume operations"]()),
+            ):
                 yield made, root, nodes
 
 
@@ -201,11 +208,11 @@ async def test_a_service_that_starts_during_a_restore_keeps_its_copy():
         async def start(job):
             if job.restore:
                 await made.assign({2: [a_task(2, a_slot(1, "db"))]})
-                with pytest.raises(DrayError, match="another backup, restore or verification"):
+                with pytest.raises(DrayError, match="shop/data is busy: restore"):
                     await drain(root.back_up_volume("shop", "wal"))
 
         nodes.before = start
-        with pytest.raises(DrayError, match="the restored copy is not used"):
+        with pytest.raises(DrayError, match="shop/db has started on the volume meanwhile"):
             await drain(root.restore_volume("shop", "data", LATEST, node="n4"))
         assert made.first.mirror.snapshot.volume_pins[DATA].node_id == node_id(2)
 
@@ -283,15 +290,16 @@ async def test_a_hanging_hook_does_not_stop_the_expiry(monkeypatch):
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr(admission, "SLOW_AFTER_S", 0.0)
     async with shop("@hourly") as (made, _, nodes):
-        mirror, activity = made.first.mirror, made.first.backups._operations.activity
+        mirror, activity = made.first.mirror, made.first.volumes._jobs.activity
+        runner = made.first.volumes._calls.leader.runner
         expiry_ended = asyncio.Event()
 
         async def hang(job):
             if job.back_up:
                 activity.changed_targets.add("s3")
             step = "running the before hook" if job.back_up else "uploading"
-            for key in activity.progress_by_volume:
-                activity.progress_by_volume[key] = TransferProgress(step)
+            operation = mirror.snapshot.volume_pins[DATA].operation
+            runner.report_of(operation.operation_id).progress = TransferProgress(step)
             try:
                 await asyncio.Event().wait()
             finally:

@@ -11,6 +11,7 @@ import pytest
 from dray.errors import FailedPrecondition
 from dray.model import (
     ConstraintOp,
+    Epoch,
     Mount,
     MountKind,
     Placement,
@@ -23,6 +24,7 @@ from dray.views import StorageAnswer, StoredVolume
 from tests.builders import a_container, a_node, a_service, a_slot, a_task, node_id
 from tests.contract.client.rig import Cluster, cluster, project_of, running
 from tests.contract.client.test_commands import typed
+from tests.contract.sync.rig import FENCE
 
 ON_SSD = PlacementConstraint("node.labels.disk", ConstraintOp.EQUAL, "ssd")
 
@@ -41,6 +43,7 @@ async def database_cluster(constraint: PlacementConstraint = ON_SSD) -> AsyncIte
             a_node(4, labels=ssd, taints=(taint,)),
         )
         made.lead()
+        made.first.volumes.begin_term(FENCE, Epoch(1, 1))
         async with made.client() as client:
             volumes = (VolumeSpec("data", "shop_data"),)
             await client.apply_project(replace(project_of(database), volumes=volumes))

@@ -11,6 +11,7 @@ import subprocess
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -19,13 +20,13 @@ from dray.cli.storage import volume_copies
 from dray.daemon.log import get_logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.model import VolumeSpec
-from dray.node.agent.session.storage import remove_storage
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes import staging
 from dray.node.volumes.directories import new_staging_path, old_data_path, resolve_volume_directory
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.node.volumes.tree import FileTree, write_chattr_flags
-from dray.views import CopyOptions, CopyVolumeResponse, TaskTarget, VolumeTarget
+from dray.scheduler.volumes.steps.transfers import compare_copies
+from dray.views import CopyOptions, TaskTarget, VolumeTarget
 from tests.builders import CLUSTER_ID
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
@@ -64,23 +65,16 @@ class Cluster:
             async for piece in pieces:
                 yield piece
 
-    async def copy_volume(self, project, volume, source_node, node):
-        """Pass a volume from one node to another, as the leader does."""
-        old = VolumeTarget(source_node, volume, project)
-        new = VolumeTarget(node, volume, project, is_emptied=True, is_new=True)
-        reading = self.copy_from_task(CopyOptions(TaskTarget(), "/.", volume=old, is_exact=True))
-        async with contextlib.aclosing(reading) as archive:
-            await self.copy_to_task(CopyOptions(TaskTarget(), "/.", volume=new), archive)
-        yield CopyVolumeResponse()
+    @contextlib.asynccontextmanager
+    async def open(self, _node, request):
+        """Give the leader a relay that reads from a node."""
+        async with contextlib.aclosing(self.copy_from_task(request.copy_from)) as pieces:
+            yield SimpleNamespace(output=lambda: pieces)
 
     async def copy_to_task(self, options, archive):
         """Replace a volume."""
         target = dataclasses.replace(options.volume, made=VolumeSpec("data", "data"))
         await self.transfers[target.node].replace(target, CLUSTER_ID, self.alter(archive))
-
-    def remove_storage(self, node, removal):
-        """Remove a volume from an engine."""
-        return remove_storage(self.runtimes[node], removal)
 
 
 @pytest.fixture
@@ -108,7 +102,15 @@ def _restore(cluster: Cluster, path: Path) -> None:
 
 
 def _move(cluster: Cluster) -> None:
-    asyncio.run(volume_copies.copy_volume(cluster, FIRST, SECOND))
+    """Copy and compare, as the leader's steps do."""
+
+    async def move():
+        reading = cluster.copy_from_task(CopyOptions(TaskTarget(), "/.", volume=FIRST))
+        async with contextlib.aclosing(reading) as archive:
+            await cluster.copy_to_task(CopyOptions(TaskTarget(), "/.", volume=SECOND), archive)
+        await compare_copies(cluster, ("n1", FIRST), ("n2", SECOND))
+
+    asyncio.run(move())
 
 
 def _assert_refused(cluster: Cluster, path: Path, cause: str) -> None:
@@ -278,19 +280,18 @@ def test_a_move_is_refused_if_the_target_cannot_store_something(cluster: Cluster
 
 
 def test_a_move_compares_the_file_systems(cluster: Cluster) -> None:
-    """A difference that no archive has seen refuses it, and the copy is removed."""
+    """A difference that no archive has seen refuses it."""
     cluster.before_manifest = lambda: [os.utime(path) for path in cluster.second.iterdir()]
     with pytest.raises(FailedPrecondition, match="/old differs in modification time"):
         _move(cluster)
-    assert not cluster.engines["n2"].volumes
 
 
-def test_a_second_move_leaves_the_copy_of_the_first(cluster: Cluster) -> None:
-    """The first one is about to remove the original."""
+def test_a_second_copy_leaves_the_first(cluster: Cluster) -> None:
+    """A client of `CopyVolume` is about to remove the original."""
     _move(cluster)
+    options = CopyOptions(TaskTarget(), "/.", volume=dataclasses.replace(SECOND, is_new=True))
     with pytest.raises(FailedPrecondition, match="has a volume data already"):
-        _move(cluster)
-    assert list(cluster.engines["n2"].volumes) == ["data"]
+        asyncio.run(cluster.copy_to_task(options, None))
     assert os.listdir(cluster.second) == ["old"]
 
 
@@ -304,7 +305,6 @@ def test_an_immutable_file_is_restored_but_not_moved(cluster: Cluster, tmp_path:
         assert os.listdir(cluster.first.parent) == ["_data"]
         with pytest.raises(FailedPrecondition, match="/old is immutable"):
             _move(cluster)
-        assert not cluster.engines["n2"].volumes
     finally:
         for path in tmp_path.glob("n?/*/old"):
             with path.open() as file:

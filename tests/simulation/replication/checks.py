@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dray.model import Event
 from dray.names import NodeId
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import KeyKind, prefix_of
+from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import EventBatch, VolumePin
+from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.interface import Committed, Txn
 from dray.scheduler.volumes.core.groups import lineage_of
+from dray.scheduler.volumes.core.operations import Kind, Step
 from dray.units import parse_duration
 from tests.simulation.replication.node import KILL_DELAY_S
 from tests.simulation.replication.pool import Volume, Writes
@@ -61,6 +65,10 @@ class Checker:
         self._acknowledged: Writes = ()  # by the current copy
         self._all_writes: dict[float, float] = {}
         self._unfenced: set[NodeId] = set()  # a user has recovered from them without a lease
+        self._compared: set[NodeId] = set()  # their manifests were read in this comparison
+        self._may_be_restored = False  # a restore has failed or was cancelled at its last step
+        self.on_step: Callable[[VolumeOperation], None] = lambda _: None
+        self.operations: dict[str, VolumeOperation] = {}
 
     @property
     def home(self) -> SimNode:
@@ -79,7 +87,27 @@ class Checker:
             if node.node_id not in self._unfenced:
                 self.fail(f"two writers: {node.name} starts on a replaced copy")
         elif any(node.pool.volumes[name].writes != self._acknowledged for name in self.pins):
+            if self._may_be_restored and self._adopt_copy(node, self._world.backups.values()):
+                return
             self.fail(f"wrong data: {node.name} starts without the current copy's writes")
+
+    def _adopt_copy(self, node: SimNode, allowed: Iterable[Writes]) -> bool:
+        """Make a node's data the acknowledged one, if all its volumes have one allowed state."""
+        copies = {node.pool.volumes.get(name, Volume(None)).writes for name in self.pins}
+        is_allowed = len(copies) == 1 and copies <= set(allowed)
+        self._acknowledged = copies.pop() if is_allowed else self._acknowledged
+        return is_allowed
+
+    def note_manifest(self, node: SimNode) -> None:
+        """Record that a node has read the manifest of its copy."""
+        self._compared.add(node.node_id)
+
+    def note_removal(self, node: SimNode, name: str) -> None:
+        """Check that a copy which is removed is not the current one, which has all writes."""
+        self._world.trace(node.name, "removes", name)
+        current = self.home.pool.volumes.get(name, Volume(None)).writes
+        if node is self.home or current != self._acknowledged:
+            self.fail(f"destroyed: {node.name} removes {name} without a complete replacement")
 
     def note_writes(self, node: SimNode, writes: Writes) -> None:
         """Record that a writer has acknowledged writes."""
@@ -96,19 +124,61 @@ class Checker:
     def note_commit(self, txn: Txn, _: Committed | None = None) -> None:
         """Check a transaction at the moment at which it is applied."""
         data, keys = self._world.data, [operation.key for operation in txn.operations]
-        pins = [decode_as(data.item(key), VolumePin) for key in keys if key.startswith(_PINS)]
+        items = filter(None, (data.item(key) for key in keys if key.startswith(_PINS)))
+        all_pins = [decode_as(item, VolumePin) for item in items]
+        pins = [pin for pin in all_pins if pin.volume in self._world.volume_names]
         batches = (decode_as(data.item(key), EventBatch) for key in keys if key.startswith(_EVENTS))
         events = [event for batch in batches for event in batch.events]
         if events and events[-1].reason == "volume move failed":
             self._world.trace(events[-1].message)
         if any(pin.generation != self.pins.get(pin.volume, pin).generation for pin in pins):
-            reasons = ("volume moved", "volume failed over")
-            self._check_promotion(pins, [event for event in events if event.reason in reasons][-1])
+            self._check_new_copy(pins, events)
         for pin in pins:
-            self._world.trace(pin)
             self.pins[pin.volume] = pin
             if pin.replication and len(pin.replication.leases) > LEASES_MAX:
                 self.fail(f"unbounded: {len(pin.replication.leases)} leases")
+        for pin in all_pins:
+            self._world.trace(pin)
+            if pin.operation is not None:
+                self._note_operation(pin.operation)
+
+    def _note_operation(self, operation: VolumeOperation) -> None:
+        before = self.operations.get(operation.operation_id)
+        self.operations[operation.operation_id] = operation
+        if before is not None and before.step == operation.step:
+            return
+        world, has_ended = self._world, not operation.step
+        if operation.step == Step.COMPARE:
+            self._compared.clear()
+        if operation.kind == Kind.RESTORE and has_ended and operation.error:
+            self._may_be_restored = before.step == Step.RESTORE
+        elif operation.kind == Kind.RESTORE and has_ended:
+            wanted = [
+                v for k, v in world.backups.items() if k.snapshot_id == operation.backup.backup_id
+            ]
+            if not self._adopt_copy(self.home, wanted):
+                self.fail("wrong data: the restored volume does not have the backup")
+        elif operation.kind == Kind.REVERT and has_ended:
+            snapshots = self.home.pool.snapshots[world.volume_names[0]]
+            wanted = [item.writes for key, item in snapshots.items() if key.startswith("release-1")]
+            if not self._adopt_copy(self.home, wanted) and not operation.error:
+                self.fail("wrong data: the reverted volume does not have the snapshot")
+        self.on_step(operation)
+
+    def _check_new_copy(self, pins: list[VolumePin], events: list[Event]) -> None:
+        kind, new = pins[0].operation.kind, self._world.nodes[pins[0].node_id]
+        if kind == Kind.TRANSFER:
+            if self._compared != {self.home.node_id, new.node_id}:
+                self.fail("unverified: a copy becomes the current one without a comparison")
+            if new.pool.volumes[pins[0].volume].writes != self._acknowledged:
+                self.fail(f"wrong data: the copy on {new.name} lacks acknowledged writes")
+        if kind in (Kind.TRANSFER, Kind.RESTORE):
+            if self.home.started_s is not None:
+                self.fail(f"two writers: {self.home.name} still writes after a {kind}")
+        elif kind != Kind.REVERT:
+            reasons = ("volume moved", "volume failed over")
+            event = [event for event in events if event.reason in reasons][-1]
+            self._check_promotion(pins, replace(event, by="a user" * (kind == Kind.RECOVER)))
 
     def _check_promotion(self, pins: list[VolumePin], event: Event) -> None:
         world, old, new = self._world, self.home, self._world.nodes[pins[0].node_id]
@@ -155,6 +225,7 @@ class Checker:
                 if other.partition(".")[0] == name
                 for span in volume.writes
             }
+            stored.update(span for writes in self._world.backups.values() for span in writes)
             if missing := self._all_writes.items() - stored:
                 self.fail(f"destroyed: no copy of {name} has all writes of {min(missing)}")
 
@@ -164,9 +235,9 @@ class Checker:
         if [node for node in world.nodes.values() if node.started_s is not None] != [home]:
             yield "the writer does not run on the pinned node alone"
         for name, pin in self.pins.items():
-            state = pin.replication
-            if state is None or state.is_held or state.problem:
-                yield f"it is held or has a problem: {state and state.problem}"
+            state = pin.replication or VolumeReplication()
+            if pin.is_held or pin.running_operation or state.problem:
+                yield f"it is held, busy or has a problem: {state.problem}"
                 continue
             if state.is_pooled != (world.copies > 1) or len(state.holders) != world.copies - 1:
                 yield f"it has {len(state.holders) + 1} of {world.copies} copies"
@@ -180,7 +251,9 @@ class Checker:
                 yield from self._list_unsettled_on(node, name, pin)
 
     def _list_unsettled_on(self, node: SimNode, name: str, pin: VolumePin) -> Iterator[str]:
-        snapshots, holders = node.pool.snapshots[name].values(), pin.replication.holders
+        state = pin.replication or VolumeReplication()
+        stored, holders = node.pool.snapshots[name], state.holders
+        snapshots = [item for key, item in stored.items() if not key.startswith("release")]
         is_home, is_holder = node is self.home, node.node_id in holders
         if len(snapshots) > (2 * len(holders) + bool(holders) if is_home else 3 * is_holder):
             yield f"{node.name} has {len(snapshots)} snapshots"
@@ -189,7 +262,10 @@ class Checker:
             yield f"{node.name} has no recent replica"
         # Once the volume is plain again, a replaced copy stays as a stale one for a user to remove.
         is_listed = any(copy.node_id == node.node_id for copy in pin.stale_copies)
-        may_stay = is_listed and not pin.replication.is_pooled
+        # So does one that a failed move or restore could not remove.
+        is_plain = not node.pool.volumes.get(name, Volume()).is_pooled
+        has_failed = any(item.error for item in self.operations.values())
+        may_stay = (is_listed and not state.is_pooled) or (is_plain and has_failed)
         if not is_home and name in node.pool.volumes and not may_stay:
             yield f"{node.name} has a replaced copy"
         if len(node.keeper.report(0.0)) > len(self.pins):

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from dray.errors import DrayError
 from dray.model import Assignment, Epoch, NodeCondition, TaskAssignment
 from dray.names import NodeId
+from dray.scheduler.api.core.sealing import NO_SEALER
 from dray.scheduler.leader.event_commit import commit_with_events
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.data.copies import is_copy_gone
@@ -20,10 +21,11 @@ from dray.scheduler.store.core.keys import assignment_key, volume_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from dray.scheduler.volumes.api.replication import _recover
-from dray.scheduler.volumes.loop import ReplicationLoop
+from dray.scheduler.volumes.backups.operations import BackupOperations
+from dray.scheduler.volumes.leadership import VolumeLeader
 from dray.scheduler.volumes.term import Term
-from tests.builders import CLUSTER_ID, a_slot, a_task, an_info
+from tests.builders import CLUSTER_ID, a_key, a_slot, a_task, an_info
+from tests.simulation.replication.api import SimApi
 from tests.simulation.replication.relays import SimRelayBroker
 from tests.simulation.scheduler.loop import LoopClock
 from tests.simulation.scheduler.store import Gate, SimStore
@@ -67,12 +69,17 @@ class SimLeader:
             relays=self.relays,
             leadership=SimpleNamespace(leader_state=lambda: self),
             random_bytes=world.rng.randbytes,
+            sealer=NO_SEALER,
         )
-        self._term = Term(environment, self._fence, self.epoch, SimpleNamespace(pull=self._pull))
-        self._loop = ReplicationLoop(self._term)
+        term = Term(environment, self._fence, self.epoch, SimpleNamespace(pull=self._pull))
+        jobs = BackupOperations(environment)
+        jobs.repositories.derive_node_password = _keep_password
+        self.parts = VolumeLeader(term, jobs, None)
+        self.api = SimApi(environment, self.parts, jobs, world)
         self._tasks: list[asyncio.Task[None]] = []
         self._spawn(self._mirror.run())
-        self._spawn(self._loop.run())
+        for name in ("volume operations", "replication"):
+            self._spawn(self.parts.loops[name]())
         self._planning: asyncio.Task[None] | None = None
 
     def stop(self) -> None:
@@ -103,26 +110,25 @@ class SimLeader:
 
     # ---- users
 
+    def call(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Serve a user's call; the task returns its responses, or its error."""
+
+        async def serve() -> Any:
+            try:
+                return await work
+            except DrayError as error:
+                self.world.trace("the user gets", error)
+                return error
+
+        return self._spawn(serve())
+
     def recover(self) -> None:
         """Do what `dray volume recover` does."""
-        self._spawn(self._serve(None))
+        self.call(self.api.promote(self.api.new_write(), is_recovery=True))
 
     def move(self, node_id: NodeId) -> None:
         """Do what `dray volume move` does."""
-        self._spawn(self._serve(node_id))
-
-    async def _serve(self, destination: NodeId | None) -> None:
-        operations = self._loop.operations
-        try:
-            for group in self._term.list_groups(self._mirror.snapshot):
-                if destination is None:
-                    await _recover(operations, group, None, "user", is_dry_run=False)
-                    continue
-                with operations.claim(group, "moving"):
-                    node_id = operations.choose_destination(group, destination)
-                    await operations.move(group, node_id, lambda _: None, "user")
-        except DrayError as error:
-            self.world.trace("the user gets", error)
+        self.call(self.api.promote(self.api.new_write(), node=node_id))
 
     async def _pull(self, node_id: NodeId, _: object) -> str:
         await asyncio.sleep(0.01)
@@ -173,13 +179,17 @@ class SimLeader:
     # ---- the planner
 
     def _plan(self, snapshot: Snapshot) -> list[Put]:
-        pins, puts = snapshot.volume_pins.values(), []
-        home = None if any(pin.is_held for pin in pins) else next(iter(pins)).node_id
+        pins = [p for p in snapshot.volume_pins.values() if p.volume in self.world.volume_names]
+        record, puts = snapshot.services[a_key("db")], []
+        is_off = not record.spec.mode.replicas or any(pin.is_held for pin in pins)
+        home = None if is_off else pins[0].node_id
         for node in self.world.nodes.values():
             assignment = snapshot.assignments.get(node.node_id)
             tasks = assignment.tasks if assignment else ()
             if (tasks or node.node_id == home) and (
-                planned := self._plan_tasks(node, assignment, is_home=node.node_id == home)
+                planned := self._plan_tasks(
+                    node, assignment, record.revision, is_home=node.node_id == home
+                )
             ) != tasks:
                 new = Assignment(CLUSTER_ID, node.node_id, self.epoch, 0, planned)
                 puts.append(Put(assignment_key(node.node_id), encode(new)))
@@ -195,11 +205,13 @@ class SimLeader:
         return puts
 
     def _plan_tasks(
-        self, node: SimNode, assignment: Assignment | None, *, is_home: bool
+        self, node: SimNode, assignment: Assignment | None, revision: int, *, is_home: bool
     ) -> tuple[TaskAssignment, ...]:
         condition = self.observed.nodes[node.node_id].condition
         if assignment is None or not assignment.tasks:
-            task = a_task(self.world.data.revision, a_slot(1, "db"), epoch=self.epoch)
+            task = a_task(
+                self.world.data.revision, a_slot(1, "db"), epoch=self.epoch, revision=revision
+            )
             return (task,) if condition is NodeCondition.READY else ()
         (task,) = assignment.tasks
         if is_home and not task.stop:
@@ -221,6 +233,10 @@ class SimLeader:
     def _note_end(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled() and (error := task.exception()):
             self.world.checker.fail(f"crash: {error!r}")
+
+
+async def _keep_password(passphrase: str) -> str:
+    return passphrase
 
 
 class _Log:

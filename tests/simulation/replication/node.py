@@ -9,6 +9,7 @@ from dray.cluster.replication import LeaseAssignment, ReplicaReport
 from dray.model import Assignment
 from dray.names import ID_BYTES, NodeId, id_text
 from dray.node.fence.core import NONCE_BYTES, DurableState, LeaseKeeper
+from tests.builders import PROJECT
 from tests.simulation.replication.pool import Pool
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ class SimNode:
         self.keeper: LeaseKeeper | None = None
         self.has_daemon = False
         self.has_image = False
+        self.damages_copies = False
         self.life = 0
         self.is_port_blocked = False
         self.leader: SimLeader | None = None
@@ -92,6 +94,11 @@ class SimNode:
             self.started_s = self.world.loop.time()
             self.world.checker.note_start(self)
             self.flush()
+
+    def list_users(self, name: str) -> tuple[str, ...]:
+        """Return the containers that mount a volume."""
+        is_mounted = self.started_s is not None and name in self.world.volume_names
+        return (f"{PROJECT}/db.1",) if is_mounted else ()
 
     def flush(self) -> None:
         """Add the writer's writes until now to its volumes."""

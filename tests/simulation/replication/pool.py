@@ -141,7 +141,9 @@ class Pool:
         self._require_unused(lineages)
         kept = []
         for name, source in sources.items():
-            kept += self._set_aside(name, command.suffix, self.snapshots[name])
+            kept += self._set_aside(
+                name, command.suffix, () if command.always_keeps else self.snapshots[name]
+            )
             self.volumes[name] = Volume(source.writes, lineages[name])
         return kept
 

@@ -11,6 +11,7 @@ from dray.cluster.node_messages import OpenRelay
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
 from dray.errors import DrayError, Unavailable
 from dray.names import NodeId
+from tests.simulation.replication import engine
 
 if TYPE_CHECKING:
     from tests.simulation.replication.leader import SimLeader
@@ -22,8 +23,9 @@ _TRACED = (ReplicaAction.CLONE, ReplicaAction.DEMOTE, ReplicaAction.PRUNE, Repli
 class SimRelay:
     """One relay. A command that is on its way when the leader closes it may still be executed."""
 
-    def __init__(self, node: SimNode) -> None:
+    def __init__(self, node: SimNode, request: OpenRelay) -> None:
         """Open it."""
+        self._request = request
         self._node = node
         self._world = node.world
         self._life = node.life
@@ -33,10 +35,14 @@ class SimRelay:
         self._has_ended = False
         self._receiving: ReplicaCommand | None = None
         self._stream = b""
+        if not request.replicas and not request.copy_to:
+            self._schedule(self._serve, None)
 
     async def output(self) -> AsyncIterator[ReplicaReport | bytes]:
         """Yield what the node sends."""
         while not isinstance(message := await self._output.get(), DrayError):
+            if message is None:
+                return
             yield message
         raise message
 
@@ -55,7 +61,7 @@ class SimRelay:
         """End a snapshot's stream."""
         if self._has_ended:
             raise Unavailable("the relay has ended")
-        self._schedule(self._receive, self._receiving)
+        self._schedule(self._serve if self._request.copy_to else self._receive, self._receiving)
 
     def check_link(self) -> bool:
         """End the relay if its node is gone; return whether it is still open."""
@@ -72,7 +78,9 @@ class SimRelay:
         world = self._world
         is_slow = world.rng.random() < 3 * world.relay_fault_rate
         delay_s = world.rng.uniform(0.001, 6.0 if is_slow else 0.05)
-        if command.action is ReplicaAction.SEND:
+        if self._request.copy_to or self._request.backup:
+            delay_s += world.transfer_s
+        elif command and command.action is ReplicaAction.SEND:
             delay_s += world.transfer_s * (1 if command.parent_id else 3)
         self._busy_until_s = max(self._busy_until_s, world.loop.time()) + delay_s
         world.loop.call_at(self._busy_until_s, self._run, step, command)
@@ -88,8 +96,15 @@ class SimRelay:
         try:
             step(command)
         except DrayError as error:
-            self._world.trace(self._node.name, "refuses", command.action.name, error)
+            self._world.trace(self._node.name, "refuses", command and command.action.name, error)
             self._end(error)
+        if not command or command.action is not ReplicaAction.ASSIGN_LEASES:
+            self._world.on_command()
+
+    def _serve(self, _: None) -> None:
+        for message in engine.serve(self._node, self._request, self._stream):
+            self._output.put_nowait(message)
+        self._output.put_nowait(None)
 
     def _execute(self, command: ReplicaCommand) -> None:
         node = self._node
@@ -119,14 +134,14 @@ class SimRelayBroker:
         self.open_relays: list[SimRelay] = []
 
     @contextlib.asynccontextmanager
-    async def open(self, node_id: NodeId, _: OpenRelay) -> AsyncIterator[SimRelay]:
+    async def open(self, node_id: NodeId, request: OpenRelay) -> AsyncIterator[SimRelay]:
         """Open a relay."""
         world = self._leader.world
         node = world.nodes[node_id]
         if node.leader is not self._leader or not world.is_reachable(node):
             await asyncio.sleep(world.rng.choice((0.0, 5.0)))
             raise Unavailable(f"node {node.name} did not open the relay")
-        self.open_relays.append(relay := SimRelay(node))
+        self.open_relays.append(relay := SimRelay(node, request))
         try:
             yield relay
         finally:

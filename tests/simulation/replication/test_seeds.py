@@ -9,7 +9,6 @@ import pytest
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
 from dray.errors import FailedPrecondition
-from dray.scheduler.volumes import operations
 from dray.scheduler.volumes.core import leases, promotion
 from tests.simulation.replication import faults
 from tests.simulation.replication.pool import Pool
@@ -200,19 +199,23 @@ async def convert_before_container_is_removed(world: World) -> None:
     assert (refusals, world.format_history().count("stops its writer")) == ([], 1)
 
 
-async def change_leader_during_conversion(world: World) -> None:
-    """The next leader starts the service again, and does not stop it at once for a retry."""
+async def fail_conversion(world: World) -> None:
+    """A conversion that could succeed now does not stop the service until a user asks again."""
     await start(world)
-    world.copies = 1
+    pool, name = world.checker.home.pool, world.volume_names[0]
+
+    def execute(command: ReplicaCommand) -> ReplicaReport:
+        if command.action is ReplicaAction.PREPARE:
+            raise FailedPrecondition("btrfs is not installed")
+        return Pool.execute(pool, command)
+
+    pool.execute, world.copies, world.checker.may_writer_stop = execute, 1, False
     world.deploy()
-    while not world.checker.pins[world.volume_names[0]].is_held:
-        await asyncio.sleep(0.01)
-    world.stop_leader(world.leaders[-1])
-    world.elect()
-    await asyncio.sleep(15.0)
-    world.checker.may_writer_stop = False
-    await asyncio.sleep(30.0)
-    assert "interrupted" in world.checker.pins[world.volume_names[0]].replication.problem
+    await asyncio.sleep(3.0)
+    del pool.execute
+    await faults.change_leader(world, world.checker.home, 1.0)
+    await asyncio.sleep(120.0)
+    assert world.checker.pins[name].replication.problem.endswith("btrfs is not installed")
     world.checker.may_writer_stop = True
     await world.settle()
 
@@ -245,7 +248,7 @@ async def convert_back_without_holder(world: World) -> None:
         *(isolate_writer, deafen_writer, lose_writer_with_old_replica, drain_writer),
         *(remove_volume_loss_during_failover, start_without_registry, lose_writer_for_good),
         *(lose_writer_with_broken_holder, convert_before_container_is_removed),
-        *(change_leader_during_conversion, fail_last_step_of_move, move_without_registry),
+        *(fail_conversion, fail_last_step_of_move, move_without_registry),
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
@@ -259,7 +262,6 @@ def test_a_story_has_no_violation(story) -> None:
     [
         (isolate_writer, leases, "measure_stopped_s", lambda *_: 0.0, "two writers"),
         (lose_writer_with_old_replica, promotion, "explain_excess_loss", lambda *_: "", "loss"),
-        (drain_writer, operations, "list_group_tasks", lambda *_: [], "two writers"),
         (
             isolate_writer,
             Pool,

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
+from dray.cluster.backup_jobs import StoredSnapshot
 from dray.model import (
     Availability,
     ClusterRecord,
@@ -20,13 +21,14 @@ from dray.model import (
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import StoredValue, encode
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.interface import Put, Txn
 from tests.builders import CLUSTER_ID, PROJECT, a_container, a_key, a_node, a_record, a_service
 from tests.fakes.store import MemoryData
 from tests.simulation.replication.checks import Checker
 from tests.simulation.replication.leader import SimLeader
 from tests.simulation.replication.node import SimNode
-from tests.simulation.replication.pool import Volume
+from tests.simulation.replication.pool import Volume, Writes
 from tests.simulation.scheduler.loop import UNIX_AT_START_S, VirtualLoop, run_virtual
 from tests.simulation.scheduler.store import Way
 
@@ -69,6 +71,8 @@ class World:
         self.leaders: list[SimLeader] = []
         self.nodes: dict[str, SimNode] = {}
         self.volume_names: list[str] = []
+        self.backups: dict[StoredSnapshot, Writes] = {}
+        self.on_command: Callable[[], None] = lambda: None  # after a node has executed one
 
     def trace(self, *parts: object) -> None:
         """Record a line for `format_history`."""
@@ -95,7 +99,7 @@ class World:
             self.loop.call_later(self.rng.random(), node.power_on)
         first = next(iter(self.nodes.values()))
         for name in self.volume_names:
-            first.pool.volumes[name] = Volume()
+            first.pool.volumes[name] = Volume(is_pooled=self.copies > 1)
             pin = VolumePin(PROJECT, name, first.node_id, UNIX_AT_START_S, is_made=True)
             self._put(keys.volume_key(PROJECT, name), pin)
         self.deploy()
@@ -106,7 +110,14 @@ class World:
 
     async def settle(self) -> None:
         """Wait until the service is fully protected, and nothing is left over."""
-        await self.wait_for(lambda: next(self.checker.list_unsettled(), ""), SETTLE_TIMEOUT_S)
+
+        def explain_unsettled() -> str:
+            states = (pin.replication for pin in self.checker.pins.values())
+            if any(state and state.conversion_error for state in states):
+                self.deploy()  # as its problem advises
+            return next(self.checker.list_unsettled(), "")
+
+        await self.wait_for(explain_unsettled, SETTLE_TIMEOUT_S)
         self.checker.check_disks()
 
     async def wait_for(self, explain_unmet: Callable[[], str], timeout_s: float) -> None:
@@ -188,6 +199,10 @@ class World:
         )
         self._put(keys.project_key(PROJECT), ProjectRecord(ProjectSpec(PROJECT, volumes=volumes)))
         self._put(keys.service_key(a_key("db")), a_record(service))
+        for pin in list(self.checker.pins.values()):
+            if pin.replication and pin.replication.conversion_error:
+                state = replace(pin.replication, conversion_error="", problem="")
+                self._put(keys.volume_key(PROJECT, pin.volume), replace(pin, replication=state))
 
     def set_drained(self, node: SimNode, *, is_drained: bool) -> None:
         """Store a node's availability."""
@@ -201,11 +216,13 @@ class World:
         self.checker.note_commit(txn)
 
 
-def run_story(seed: int, story: Callable[[World], Awaitable[None]]) -> World:
+def run_story(
+    seed: int, story: Callable[[World], Awaitable[None]], kind: type[World] = World
+) -> World:
     """Run a story in the world of a seed."""
 
     async def main(loop: VirtualLoop) -> World:
-        world = World(loop, seed)
+        world = kind(loop, seed)
         loop.set_exception_handler(lambda _, context: world.checker.fail(f"crash: {context}"))
         await story(world)
         for leader in list(world.leaders):
@@ -217,8 +234,10 @@ def run_story(seed: int, story: Callable[[World], Awaitable[None]]) -> World:
 
 
 def _format(part: object) -> str:
-    if not isinstance(part, VolumePin) or (state := part.replication) is None:
+    if not isinstance(part, VolumePin):
         return str(part)
+    state, operation = part.replication or VolumeReplication(), part.operation
+    doing = operation and f"{operation.kind}: {operation.step or 'ended'} {operation.error or ''}"
     leases = [
         (lease.lease_id[:4], *lease.witnesses, "A" * lease.is_acquired + "R" * lease.is_revoked)
         for lease in state.leases
@@ -227,5 +246,5 @@ def _format(part: object) -> str:
     return (
         f"{part.volume} on {part.node_id}{flags}"
         f" holders={state.holders} stale={[copy.node_id for copy in part.stale_copies]} "
-        f"leases={leases} {state.problem}"
+        f"leases={leases} {state.problem} [{doing}]"
     )

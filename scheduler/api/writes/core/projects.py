@@ -64,6 +64,7 @@ from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.store.core.keys import project_key
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.volumes.core.conversions import allow_conversions
 from dray.views import (
     ApplyProjectResponse,
     ChangeKind,
@@ -188,7 +189,8 @@ def apply_project(
     after = dataclasses.replace(after, undo=undo)
     reply_of = reply_of or _services_reply_maker(ApplyProjectResponse)
     whole = None if wanted.is_partial else spec
-    return _draft_checked_write(snapshot, call, after, edits, reply_of, whole)
+    draft = _draft_checked_write(snapshot, call, after, edits, reply_of, whole)
+    return draft if wanted.reverted_from is not None else allow_conversions(snapshot, draft)
 
 
 def _draft_checked_write(

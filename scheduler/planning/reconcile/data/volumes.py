@@ -553,9 +553,10 @@ def _unavailable_volume_notes(
         if pin.is_reverting:
             label = volume_display_name(context.snapshot, pin)
             yield StatusNote(subject, f"waits while the data of volume {label} is reverted")
-        elif replication.is_held:
+        elif pin.is_held:
             label = volume_display_name(context.snapshot, pin)
-            yield StatusNote(subject, f"waits while volume {label} is moved or converted")
+            step = f": {pin.operation.step}" if pin.operation and pin.operation.step else ""
+            yield StatusNote(subject, f"waits for an operation on volume {label}{step}")
         elif is_node_down_or_removed(context, pin.node_id) and not pin.is_given_up:
             label = volume_display_name(context.snapshot, pin)
             message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}"

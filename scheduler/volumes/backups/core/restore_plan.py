@@ -1,4 +1,4 @@
-"""Decides whether and on which node a volume is restored, and drafts its new pin."""
+"""Decides whether and on which node a volume is restored, and builds its new pin."""
 
 from __future__ import annotations
 
@@ -18,7 +18,6 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.api.core.lookup import find_node, refuse_if_unreadable
-from dray.scheduler.api.writes.core.draft import Draft, WriteContext
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     is_node_lost,
@@ -36,14 +35,14 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.volumes.backups.core.volumes import PolicyVolume, require_pin
 from dray.scheduler.volumes.core.moves import (
     check_placement,
-    pin_draft,
     volume_in_use_error,
 )
+from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.scheduler.volumes.core.releases import pin_new_lineage
 from dray.templates.swarm import could_expand_to
-from dray.views import RestoreVolumeResponse, VolumeTarget
+from dray.views import VolumeTarget
 
-__all__ = ["choose_restore_node", "describe_destination", "pin_restored_volume", "refuse_if_in_use"]
+__all__ = ["build_restored_pin", "choose_restore_node", "describe_destination", "refuse_if_in_use"]
 
 _VOLUME_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{1,254}")
 
@@ -202,26 +201,20 @@ def _can_run(
     return True
 
 
-def pin_restored_volume(
-    snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey, node_id: NodeId, call: WriteContext
-) -> Draft:
-    """Make the copy that a node has restored the current one; another becomes stale.
+def build_restored_pin(
+    view: ClusterView, key: VolumeKey, node_id: NodeId, origin: str
+) -> VolumePin:
+    """Return the pin of a copy that a node has restored or forked; another copy becomes stale.
 
     Raises:
         FailedPrecondition: A service has started on another copy meanwhile.
     """
+    snapshot = view.snapshot
     old = snapshot.volume_pins.get(key)
     is_made = not key.volume.startswith("/")  # nodes do not report directories
-    if old is not None and old.node_id == node_id and not old.is_removed:
-        pin = replace(old, is_made=is_made, is_given_up=False)
-        if old.replication is not None:  # a failover to an earlier replica would undo the restore
-            pin = pin_new_lineage(snapshot, old, f"restore-{call.request_id}", call.now_unix_s)
-    else:
-        try:
-            refuse_if_in_use(snapshot, nodes, key)
-        except FailedPrecondition as error:
-            error.message = f"the restored copy is not used, since {error.message} again"
-            error.hint = f"{error.hint}, then restore it again"
-            raise
-        pin = pin_volume_to_node(snapshot, key, node_id, call.now_unix_s, is_made=is_made)
-    return pin_draft(snapshot, pin, RestoreVolumeResponse())
+    if old is None or old.node_id != node_id or old.is_removed:
+        refuse_if_in_use(snapshot, view.observed.nodes, key)
+        return pin_volume_to_node(snapshot, key, node_id, view.now_unix_s, is_made=is_made)
+    if old.replication is not None:  # a failover to an earlier replica would undo the restore
+        return pin_new_lineage(snapshot, old, origin, view.now_unix_s)
+    return replace(old, is_made=is_made, is_given_up=False)

@@ -33,6 +33,7 @@ __all__ = [
     "find_service_task",
     "group_with",
     "list_policy_volumes",
+    "list_saved_together",
     "refuse_if_per_replica",
     "require_pin",
     "strip_slot_suffix",
@@ -191,6 +192,14 @@ def group_with(snapshot: Snapshot, volume: PolicyVolume) -> list[PolicyVolume]:
             other for other in candidates if other.name_on_node in names and other not in group
         ]
     return group
+
+
+def list_saved_together(snapshot: Snapshot, volume: PolicyVolume) -> list[VolumeKey]:
+    """Return the volumes that one backup of a volume claims."""
+    if volume.pin is None:
+        require_pin(volume)
+    group = group_with(snapshot, volume) if volume.pin and not volume.pin.export else [volume]
+    return [member.key for member in group]
 
 
 def _timing_of(policy: BackupPolicy) -> tuple[object, ...]:

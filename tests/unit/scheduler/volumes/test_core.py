@@ -19,14 +19,12 @@ from dray.model import (
     ServiceExtensions,
     VolumeSpec,
 )
-from dray.names import RequestId
-from dray.scheduler.api.writes.core.draft import WriteContext
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, reconcile
 from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.volumes.backups.core.restore_plan import pin_restored_volume
+from dray.scheduler.volumes.backups.core.restore_plan import build_restored_pin
 from dray.scheduler.volumes.core.cleanup import UNKNOWN_REPLICA_TTL_S, plan_cleanup
 from dray.scheduler.volumes.core.drains import list_drain_moves, list_movable_volumes
 from dray.scheduler.volumes.core.groups import list_groups
@@ -83,9 +81,8 @@ def test_no_replica_from_before_a_restore_is_promoted() -> None:
     view, key = cluster(service()), VolumeKey("shop", "shop_data")
     report = ReplicaReport((PoolVolume("shop_data", snapshots=(PoolSnapshot("s", LINEAGE),)),))
     assert find_replica(list_groups(view.snapshot)[0].volumes, report)
-    call = WriteContext(RequestId(builders.an_id(1)), NOW_S)
-    draft = pin_restored_volume(view.snapshot, view.observed.nodes, key, node_id(1), call)
-    (volume,) = list_groups(draft.snapshot_after)[0].volumes
+    pins = {key: build_restored_pin(view, key, node_id(1), "restore-1")}
+    (volume,) = list_groups(replace(view.snapshot, volume_pins=pins))[0].volumes
     assert volume.state.is_pooled
     assert find_replica([volume], report) is None
 

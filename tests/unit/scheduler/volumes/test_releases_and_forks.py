@@ -8,7 +8,7 @@ import pytest
 
 from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaReport, WriteLease
 from dray.errors import FailedPrecondition, InvalidRequest
-from dray.model import NodeCondition, ServiceKey, SlotKey
+from dray.model import NodeCondition, ServiceKey, SlotKey, VolumeSpec
 from dray.scheduler.api.writes.core import projects
 from dray.scheduler.planning.reconcile import (
     DeleteVerdict,
@@ -17,6 +17,7 @@ from dray.scheduler.planning.reconcile import (
     reconcile,
 )
 from dray.scheduler.planning.reconcile.actions import StopTask
+from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
@@ -25,9 +26,10 @@ from dray.scheduler.volumes.core import forks, releases
 from dray.scheduler.volumes.core.groups import lineage_of, list_groups
 from dray.scheduler.volumes.core.leases import build_assignments
 from dray.scheduler.volumes.core.nodes import ClusterView
+from dray.scheduler.volumes.core.operations import Kind, begin
 from dray.scheduler.volumes.core.promotion import explain_busy
 from dray.scheduler.volumes.core.snapshots import find_only_remnant, find_replica
-from dray.views import ForkVolumeResponse, RolloutState
+from dray.views import RolloutState
 from tests.builders import CountingIds, a_node, a_snapshot, a_task, an_info, node_id, task_id
 from tests.unit.dray.compose.test_export import load_project
 from tests.unit.scheduler.api.test_ownership import call_as
@@ -153,10 +155,12 @@ def test_a_revert_ends_the_rollout_that_could_return_to_the_undone_release(shop)
 
 def fork(snapshot, source="shop/data", destination="staging/data"):
     """Return the store after a fork."""
-    volumes = (find_policy_volume(snapshot, *name.split("/")) for name in (source, destination))
-    plan = forks.plan_fork(view_of(snapshot), *volumes, is_tenant=False)
-    draft = forks.draft_fork_pin(view_of(snapshot), plan, "fork", ForkVolumeResponse(), LATER)
-    return draft.snapshot_after
+    old, new = (find_policy_volume(snapshot, *name.split("/")) for name in (source, destination))
+    node, _ = forks.check_fork(view_of(snapshot), old, new, is_tenant=False)
+    (held,) = begin(snapshot, [new.key], VolumeOperation("1", Kind.FORK, node_id=node))
+    view = view_of(replace(snapshot, volume_pins={**snapshot.volume_pins, new.key: held}))
+    pin = forks.build_fork_pin(view, new.key, VolumeSpec(new.label, new.key.volume), node, "fork")
+    return replace(snapshot, volume_pins={**snapshot.volume_pins, new.key: pin})
 
 
 def test_a_fork_into_a_new_project_is_pinned_and_not_converted(shop):

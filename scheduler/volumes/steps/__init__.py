@@ -1,0 +1,1 @@
+"""Implements the steps of operations on volumes; each may be repeated."""

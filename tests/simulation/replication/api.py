@@ -1,0 +1,117 @@
+"""Calls the real handlers of one simulated leader, without gRPC and without authorization."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from dray.api.v1 import backup_pb2, types_pb2
+from dray.api.v1 import cluster_pb2 as rpc
+from dray.names import ID_BYTES
+from dray.scheduler.api.writes.commit import Committer, WriteIntent
+from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.api.writes.handlers import request_id_of
+from dray.scheduler.volumes.api import moves, replication
+from dray.scheduler.volumes.api.backups import VolumeBackupHandlers
+from dray.scheduler.volumes.api.calls import OperationCalls
+from dray.scheduler.volumes.api.snapshots import SnapshotHandlers
+from tests.builders import PROJECT, CountingIds
+
+
+class _Writes:
+    """The part of `WriteHandlers` that the handlers use, on the real `Committer`."""
+
+    def __init__(self, environment) -> None:
+        self._environment = environment
+        self._committer = Committer(
+            environment.store, environment.mirror, clock=environment.clock, ids=CountingIds()
+        )
+
+    async def find_result(self, intent):
+        """Return the outcome of an earlier call."""
+        return await self._committer.find_earlier_outcome(intent)
+
+    async def commit_or_dry_run(self, request, draft, **_):
+        """Commit a draft, and wait for the mirror."""
+        call = WriteContext(request_id_of(request.write), self._environment.clock.unix_s())
+        intent = WriteIntent.from_request(call.request_id, request)
+        outcome = await self._committer.write(intent, lambda snapshot: draft(snapshot, call))
+        await self._environment.mirror.wait_revision(outcome.revision)
+        return outcome
+
+
+class SimApi:
+    """The calls on the volume `data`; each returns its responses."""
+
+    def __init__(self, environment, leader, jobs, world) -> None:
+        """Build the handlers."""
+        self._world, self._mirror = world, environment.mirror
+        self._calls = OperationCalls(environment, _Writes(environment))
+        self._calls.last_leader = leader
+        states = SimpleNamespace(current=lambda: self._mirror)
+        self._backups = VolumeBackupHandlers(jobs, states, self._calls)
+        self._snapshots = SnapshotHandlers(states, None, self._calls)
+
+    def new_write(self):
+        """Return the options of a new call."""
+        return types_pb2.WriteOptions(request_id=self._world.rng.randbytes(ID_BYTES))
+
+    async def _collect(self, handler, *arguments):
+        responses = []
+        await handler(*arguments, responses.append)
+        return responses
+
+    async def promote(self, write, *, node="", is_recovery=False):
+        """Move the replicated volumes, or recover them."""
+        request = rpc.PromoteReplicaRequest(
+            write=write, project=PROJECT, volume="data", node=node, is_recovery=is_recovery
+        )
+        return await self._collect(replication.promote_replica, self._calls, request)
+
+    async def transfer(self, write, *, node):
+        """Move the plain volume."""
+        request = rpc.TransferVolumeRequest(
+            write=write, project=PROJECT, volume=f"{PROJECT}_data", node=node
+        )
+        return await self._collect(moves.transfer_volume, self._calls, request)
+
+    async def revert(self, write):
+        """Revert the project with its data."""
+        request = rpc.RevertProjectDataRequest(write=write, project=PROJECT)
+        return await self._collect(self._snapshots.revert, request)
+
+    async def fork(self, write):
+        """Fork the volume into `copy`."""
+        request = rpc.ForkVolumeRequest(
+            write=write,
+            project=PROJECT,
+            volume="copy",
+            source_project=PROJECT,
+            source_volume="data",
+        )
+        return await self._collect(self._snapshots.fork, request)
+
+    async def restore(self, write, *, node=""):
+        """Restore the newest backup."""
+        request = rpc.RestoreVolumeRequest(
+            write=write,
+            project=PROJECT,
+            volume="data",
+            node=node,
+            selection=backup_pb2.BackupSelection(),
+        )
+        return await self._collect(self._backups.restore, request)
+
+    async def back_up(self, _write):
+        """Back up the volume."""
+        request = rpc.BackUpVolumeRequest(project=PROJECT, volume="data")
+        return await self._collect(self._backups.back_up, request)
+
+    async def verify(self, _write):
+        """Verify the newest backup."""
+        request = rpc.VerifyBackupRequest(project=PROJECT, volume="data")
+        return await self._collect(self._backups.verify, request)
+
+    async def cancel(self, volume):
+        """End the operation on a volume."""
+        request = rpc.CancelVolumeOperationRequest(project=PROJECT, volume=volume)
+        return await self._collect(moves.cancel_operation, self._calls, request)

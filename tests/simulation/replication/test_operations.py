@@ -1,0 +1,110 @@
+"""Every operation on a volume ends well, wherever it is interrupted and whatever runs beside it.
+
+The world's checker holds each run to one writer, to the right data, and to keeping every write.
+A run ends only when the service runs again, fully replicated, and no operation is left.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+import pytest
+
+from dray.scheduler.volumes.core import facts
+from dray.scheduler.volumes.core.operations import STEPS, Kind, Step
+from dray.scheduler.volumes.steps import transfers
+from tests.simulation.replication import operations
+from tests.simulation.replication.operations import FAULTS, SCENARIOS, AppliedWorld
+from tests.simulation.replication.world import run_story
+
+# At once, and when the first or the second command has been executed but its response is under way.
+COMMAND_COUNTS = (0, 1, 2)
+
+
+def play(story):
+    """Return the violations of a story, and its result."""
+    results = []
+
+    async def run(world):
+        try:
+            results.append(await story(world))
+        finally:
+            print(world.format_history())
+
+    return run_story(1, run, AppliedWorld).checker.violations, results[0]
+
+
+def test_the_scenarios_have_every_kind_and_every_step():
+    """A new one must be enumerated too."""
+    assert {scenario.kind for scenario in SCENARIOS.values()} == set(Kind) == set(STEPS)
+    assert {step for scenario in SCENARIOS.values() for step in scenario.steps} == set(Step)
+
+
+@pytest.mark.parametrize(
+    ("name", "step", "fault"),
+    [
+        (name, step.name, fault)
+        for name, scenario in SCENARIOS.items()
+        for step, fault in itertools.product(scenario.steps, FAULTS)
+        if scenario.call or fault != "client gone"
+    ],
+)
+def test_an_interrupted_operation_ends_well(name, step, fault):
+    """Without its client, and under another leader, it succeeds; a revert always does."""
+    scenario = SCENARIOS[name]
+    for count in COMMAND_COUNTS:
+        violations, played = play(
+            lambda world, n=count: operations.interrupt(world, scenario, Step[step], fault, n)
+        )
+        assert violations == []
+        must_succeed = fault in ("client gone", "leader change") or (
+            scenario.kind is Kind.REVERT and fault != "cancel"
+        )
+        if scenario.kind is Kind.FAILOVER:  # a new leader starts a new one
+            assert played.world.checker.home is not played.source or fault == "target lost"
+        elif must_succeed:
+            assert (played.operation.error is None) == (scenario.undo is None), played.operation
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    list(itertools.product([name for name, s in SCENARIOS.items() if not s.undo], repeat=2)),
+)
+def test_two_operations_at_once_end_well(first, second):
+    """The second one begins at the first and at the last step of the other."""
+    steps = SCENARIOS[first].steps
+    for step in dict.fromkeys((steps[0], steps[-1])):
+        violations, _ = play(
+            lambda world, s=step: operations.overlap(world, SCENARIOS[first], SCENARIOS[second], s)
+        )
+        assert violations == []
+
+
+async def skip(*_):
+    """Do nothing, in place of a check."""
+
+
+@pytest.mark.parametrize(
+    ("name", "broken", "kind"),
+    [
+        ("damaged transfer", [(transfers, "compare_copies", skip)], "unverified"),
+        (
+            "move",
+            [
+                (facts, "list_tasks", lambda *_: []),
+                (operations.faults.SimNode, "list_users", lambda *_: ()),
+            ],
+            "two writers",
+        ),
+    ],
+)
+def test_the_checks_bite(monkeypatch, name, broken, kind):
+    """Each broken rule is reported as a violation of its kind."""
+    for owner, attribute, value in broken:
+        monkeypatch.setattr(owner, attribute, value)
+    scenario = SCENARIOS[name]
+    step = STEPS[scenario.kind][0]
+    violations, _ = play(
+        lambda world: operations.interrupt(world, scenario, step, "client gone", 0)
+    )
+    assert violations[0].startswith(kind)
