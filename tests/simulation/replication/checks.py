@@ -265,7 +265,7 @@ class Checker:
         # So does one that a failed move or restore could not remove.
         is_plain = not node.pool.volumes.get(name, Volume()).is_pooled
         has_failed = any(item.error for item in self.operations.values())
-        may_stay = (is_listed and not state.is_pooled) or (is_plain and has_failed)
+        may_stay = (is_listed and not state.is_pooled) or (is_plain and (is_listed or has_failed))
         if not is_home and name in node.pool.volumes and not may_stay:
             yield f"{node.name} has a replaced copy"
         if len(node.keeper.report(0.0)) > len(self.pins):

@@ -373,6 +373,8 @@ async def interrupt(world, scenario: Scenario, step: Step, fault: str, commands:
 
 async def overlap(world, first: Scenario, second: Scenario, step: Step) -> None:
     """Play a scenario, and cause a second one as it enters a step."""
+    if second.needs_stop:  # it takes one volume, and the user would repeat it for the other
+        first = replace(first, has_two_volumes=False)
     play, plays = await _set_up(world, first), []
 
     def on_step(operation) -> None:

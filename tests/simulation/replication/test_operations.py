@@ -94,7 +94,7 @@ async def skip(*_):
                 (facts, "list_tasks", lambda *_: []),
                 (operations.faults.SimNode, "list_users", lambda *_: ()),
             ],
-            "two writers",
+            "loss",
         ),
     ],
 )
