@@ -352,6 +352,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         relabeled_configs: Sequence[ConfigSpec] = (),
         relabeled_secrets: Sequence[SecretSpec] = (),
         source: ProjectSource | None = None,
+        orphans: Sequence[str] = (),
     ) -> views.ApplyProjectResponse:
         """Deploy a project, or with `dry_run` return the plan.
 
@@ -370,12 +371,15 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
                 optional, and refused if it is not the stored one. From `wire_minor` 9 on.
             relabeled_secrets: The same for secrets.
             source: The files that `project` was loaded from; None: the stored source stays.
+            orphans: Deployed services that the files no longer have. No other service may take over
+                their volumes while they run.
         """
         requests = split_into_apply_requests(project, registry_credentials or {})
         requests[0].remove_absent_services = remove_absent_services
         requests[0].force_replace = force_replace
         requests[0].is_partial = is_partial
         requests[0].removed.extend(removed)
+        requests[0].orphans.extend(orphans)
         if source is not None:
             requests[0].source.CopyFrom(to_proto(source, spec_pb2.ProjectSource))
         for config in relabeled_configs:

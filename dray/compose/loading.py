@@ -53,6 +53,9 @@ def load(
         local_sources=canonical.local_sources,
         resolved_secrets=canonical.resolved_secrets,
         has_encrypted_variables=canonical.has_encrypted_variables,
+        declared_services=frozenset(canonical.disabled_services).union(
+            service.name for service in converted.project.services
+        ),
     )
 
 

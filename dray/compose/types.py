@@ -192,6 +192,7 @@ class Loaded:
             as a relative path, or with `~`, `$HOME` or `$PWD`.
         resolved_secrets: Keys of the secrets that were decrypted or came from a command.
         has_encrypted_variables: Whether an env file was encrypted.
+        declared_services: All services of the files, also those of inactive profiles.
     """
 
     project: ProjectSpec
@@ -204,6 +205,12 @@ class Loaded:
     local_sources: frozenset[str] = frozenset()
     resolved_secrets: frozenset[str] = frozenset()
     has_encrypted_variables: bool = False
+    declared_services: frozenset[str] = frozenset()
+
+    def list_orphans(self, deployed: ProjectSpec | None) -> tuple[str, ...]:
+        """Return the services of the deployed project that the files do not have."""
+        names = (service.name for service in deployed.services) if deployed else ()
+        return tuple(name for name in names if name not in self.declared_services)
 
 
 @dataclass(frozen=True, slots=True)

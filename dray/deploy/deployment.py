@@ -212,6 +212,7 @@ class Deployment:
                 force_replace=options.force_recreate,
                 registry_credentials=credentials,
                 source=self._source,
+                orphans=self.loaded.list_orphans(self._deployed),
             ),
         )
 

@@ -63,6 +63,7 @@ class LoadedBundle:
         warnings: For the user.
         positions: Where its fields were written, by path: "services.web.ports".
         pull: The bundle's `pull`.
+        orphans: The deployed services that the files do not have.
     """
 
     project: ProjectSpec
@@ -70,6 +71,7 @@ class LoadedBundle:
     warnings: tuple[str, ...]
     positions: Mapping[str, Position]
     pull: str
+    orphans: tuple[str, ...] = ()
 
 
 class BundleFiles:

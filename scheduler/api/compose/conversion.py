@@ -93,6 +93,7 @@ def convert_bundle(
         (*map(_format_problem, loaded.warnings), *ignored),
         dict(_list_positions(loaded.config, ())),
         bundle.pull,
+        loaded.list_orphans(deployed),
     )
 
 

@@ -110,6 +110,7 @@ class ComposeDeployer:
             DrayError: It was refused; with file and line if a Compose field is the cause.
         """
         request.project.name = loaded.project.name
+        request.orphans[:] = loaded.orphans
         if not request.HasField("source"):
             request.source.CopyFrom(to_proto(loaded.source, spec_pb2.ProjectSource))
         output = _WarningCollector()

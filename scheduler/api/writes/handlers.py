@@ -59,6 +59,7 @@ from dray.scheduler.api.writes.core.rules.autoscaled_replicas import manual_scal
 from dray.scheduler.api.writes.core.rules.checks import check_project
 from dray.scheduler.api.writes.core.rules.contents import plan_contents, with_relabeled_entries
 from dray.scheduler.api.writes.core.rules.ipv6 import list_ipv6_warnings
+from dray.scheduler.api.writes.core.rules.renamed_volumes import list_empty_volume_warnings
 from dray.scheduler.api.writes.leader_reports import with_leader_reports
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.volumes.backups.core.status import list_missing_target_warnings
@@ -142,6 +143,7 @@ class WriteHandlers:
         elif not request.is_partial:  # else it is checked with the rest of the project
             check_project(spec)
         for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX):
+            before = self._environment.mirror.snapshot
             try:
                 result = await self._store_contents_and_apply(
                     request, spec, intent, draft_apply or projects.apply_project, is_large=is_large
@@ -150,6 +152,7 @@ class WriteHandlers:
                 continue  # compare with what is there now
             snapshot = result.state.snapshot
             notes = (
+                *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
                 *list_missing_target_warnings(snapshot, spec),
                 *list_ipv6_warnings(snapshot.cluster, spec),
             )
@@ -190,6 +193,7 @@ class WriteHandlers:
             request.is_partial,
             frozenset(request.removed),
             source=_parse_source(request),
+            orphans=frozenset(request.orphans),
         )
         stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
 

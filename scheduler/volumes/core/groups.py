@@ -255,7 +255,6 @@ def list_group_tasks(snapshot: Snapshot, group: VolumeGroup) -> list[TaskAssignm
         task.task_id: task
         for volume in group.volumes
         for _, task in list_tasks(snapshot, volume.key, group.node_id)
-        if task.slot.service_key in group.services
     }
     return sorted(tasks.values(), key=lambda task: (task.slot, task.task_id))
 

@@ -118,7 +118,7 @@ def explain_busy(view: ClusterView, group: VolumeGroup) -> str:
         return "its data is being reverted"
     for task in list_group_tasks(view.snapshot, group):
         key = task.slot.service_key
-        if group.services[key].mode.kind in JOB_KINDS:
+        if key in group.services and group.services[key].mode.kind in JOB_KINDS:
             return f"the job {key.project}/{key.service} is running"
     for key in group.services:
         rollout = view.snapshot.rollouts.get(key)

@@ -59,6 +59,7 @@ from dray.scheduler.api.writes.core.rules.published_ports import assign_publishe
 from dray.scheduler.api.writes.core.rules.replication import check_replication_conflicts
 from dray.scheduler.api.writes.core.rules.undo import build_undo_record
 from dray.scheduler.api.writes.core.rules.volumes import resolve_volume_names
+from dray.scheduler.api.writes.core.rules.writers import check_orphan_takeover
 from dray.scheduler.api.writes.core.transaction import ReplyMaker, ServiceEdit, project_draft
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.store.core.keys import project_key
@@ -107,6 +108,7 @@ class ApplyRequest:
         removed_paths: For a partial apply, what to remove, such as "services.web" or "secrets.pw".
         reverted_from: If it undoes an apply, the restored revisions by service; else None.
         source: The files that `spec` was loaded from; None: the stored source stays.
+        orphans: The deployed services that those files do not have; empty if unknown.
     """
 
     spec: ProjectSpec
@@ -117,6 +119,7 @@ class ApplyRequest:
     removed_paths: frozenset[str] = frozenset()
     reverted_from: Mapping[str, int] | None = None
     source: ProjectSource | None = None
+    orphans: frozenset[str] = frozenset()
 
 
 # --- apply ---
@@ -190,6 +193,7 @@ def apply_project(
     reply_of = reply_of or _services_reply_maker(ApplyProjectResponse)
     whole = None if wanted.is_partial else spec
     draft = _draft_checked_write(snapshot, call, after, edits, reply_of, whole)
+    check_orphan_takeover(snapshot, draft.snapshot_after, project, wanted.orphans & absent)
     return draft if wanted.reverted_from is not None else allow_conversions(snapshot, draft)
 
 

@@ -15,6 +15,7 @@ from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.api.core.lookup import find_project, find_service, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.api.writes.core.rules.quotas import check_quota
+from dray.scheduler.api.writes.core.rules.writers import check_database_servers
 from dray.scheduler.planning.jobs.runs import apply_run_options, build_run_service, next_run_number
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, service_key, user_key
@@ -66,6 +67,7 @@ def run_service(
     )
     key = ServiceKey(project, run_record.spec.name)
     after = dataclasses.replace(snapshot, services={**snapshot.services, key: run_record})
+    check_database_servers(snapshot, after, project)
     compares = [Compare(project_key(project), CompareField.MOD_REVISION, revision)]
     operations: list[Operation] = [_put_run_record(key, run_record)]
     user = snapshot.users.get(call.user)

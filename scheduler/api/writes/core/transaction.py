@@ -40,6 +40,7 @@ from dray.scheduler.api.writes.core.rules.addresses import (
     static_address_claims,
 )
 from dray.scheduler.api.writes.core.rules.quotas import check_quota
+from dray.scheduler.api.writes.core.rules.writers import check_database_servers
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     PUBLISHED_PORTS_GUARD_KEY,
@@ -131,6 +132,7 @@ def project_draft(
         ResourceExhausted: The project is too large, no address is left, or the quota of the user
             who asks does not allow it.
         PermissionDenied: A tenant asks for something that it is not allowed.
+        FailedPrecondition: A volume would get a second database server.
     """
     write = _ProjectWrite(snapshot, record.spec.name, call, has_new_claims=has_new_claims)
     changes = tuple(write.add_edit(name, edits[name]) for name in sorted(edits))
@@ -248,6 +250,7 @@ class _ProjectWrite:
         written = self._with_metadata(record)
         after = self._resulting_snapshot(written)
         self._check_tenant_policy(after, changes)
+        check_database_servers(self._snapshot, after, self._project)
         user = self._snapshot.users.get(self._write_context.user)
         self._increases_quota_usage = check_quota(self._snapshot, after, self._project, user)
         put = Put(project_key(self._project), encode(written))
