@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from dray.errors import FailedPrecondition
 from dray.model import AttemptState, Mount, MountKind, ProjectParts, SlotKey, VolumeOptions
 from dray.node.agent.core.anonymous_volumes import list_anonymous_mount_paths
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
@@ -69,6 +70,23 @@ async def test_the_next_task_of_a_slot_inherits_its_volumes(node):
         await node.assign(in_slot_1(3), entries=entries)
         assert await node.volumes(3) == first
     assert len(node.engine.volumes) == 4
+
+
+async def test_volumes_are_protected_before_their_container_is_removed(node, monkeypatch):
+    """No prune finds them unused; a refusal, as on a full disk, does not prevent the removal."""
+    existed = []
+
+    async def keep(_, container_id):
+        existed.append(container_id in node.engine.containers)
+        raise FailedPrecondition("no space left on device")
+
+    monkeypatch.setattr(FakeRuntime, "keep_mounted_volumes", keep)
+    async with node.daemon():
+        await node.assign(a_task(1))
+        await node.volumes(1)
+        await node.stop_all(1)
+    assert existed == [True]
+    assert not node.engine.containers
 
 
 async def test_a_crash_keeps_the_volumes(node):
