@@ -88,8 +88,10 @@ def _increment_generation(
     from dray.scheduler.store.etcd import EtcdStore
     from dray.scheduler.volumes.backups.instance import record_instance
 
+    tls = layout.etcd_tls_files.read()
+
     async def update(url: str) -> int:
-        store = EtcdStore([parse_service_urls(url)[0].address], layout.etcd_tls_files.read())
+        store = EtcdStore([parse_service_urls(url)[0].address], tls)
         try:
             await record_instance(store, is_new=is_new_instance)
             return (await increment_generation(store, above)).generation
