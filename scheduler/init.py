@@ -47,6 +47,7 @@ from dray.scheduler.store.core.records import KeyringRecord
 from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Item, Put, Store, Txn
 from dray.scheduler.store.mirror import NO_CLUSTER_HINT
+from dray.scheduler.volumes.backups.instance import record_instance
 from dray.tls import Tls, TlsFiles, read_authority
 
 __all__ = [
@@ -356,6 +357,7 @@ def run_init(
             if len(servers) > 1:
                 await check_single_etcd_cluster(store, servers)
             if is_restored:
+                await record_instance(store, is_new=True)
                 return await increment_generation(store, above)
             await store_new_cluster(store, cluster, keyring)
             return cluster
