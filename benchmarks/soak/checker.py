@@ -7,11 +7,12 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from benchmarks.soak import claims, promises
+from benchmarks.soak import claims, interruptions, promises
 from benchmarks.soak.history import (
     Failover,
     Load,
     Operation,
+    Poll,
     Progress,
     Read,
     Record,
@@ -35,7 +36,7 @@ _BURST_GAP_S: Final = 20.0
 
 
 def check_recovery(timeline: Timeline, run: Run) -> Iterator[Violation]:
-    """At the end every service, client, store and node works again."""
+    """At the end every service, client, store and node works again, and no volume is busy."""
     since = max(run.healed, run.end - 2 * REPORT_DELAY_S)
     problems = []
     for service, desired in {**REPLICAS, PROXY: len(run.hosts)}.items():
@@ -50,6 +51,8 @@ def check_recovery(timeline: Timeline, run: Run) -> Iterator[Violation]:
     problems += [f"client {name} gets no response" for name in run.clients if name not in working]
     readable = {read.store for read in timeline.all(Read) if read.start >= since}
     problems += [f"{store} cannot be read" for store in STORES if store not in readable]
+    shown = {poll.volume: poll.operation for poll in timeline.all(Poll) if poll.at >= run.healed}
+    problems += [f"{volume} is still busy: {text}" for volume, text in shown.items() if text]
     counts = [
         claims.count_ready(report)
         for report in timeline.all(Report)
@@ -86,6 +89,7 @@ def check_coverage(timeline: Timeline, run: Run) -> Iterator[Violation]:
 _CHECKS: Final = (
     *(promises.check_writes, promises.check_singleton, promises.check_connections),
     *(promises.check_stops, claims.check_reports, claims.check_exit_codes, claims.check_reverts),
+    *(interruptions.check_interruptions, interruptions.check_fences, promises.check_data_reverts),
     *(
         promises.check_failovers,
         promises.check_repairs,

@@ -9,6 +9,7 @@ from typing import Any, Final
 from benchmarks.soak.history import BAD_RELEASE, Command, Kind, Report, Run
 from benchmarks.soak.plan import FAULT_KINDS
 from benchmarks.soak.timeline import (
+    ABSENCES,
     OUTAGES,
     RECOVERY_S,
     REPLICAS,
@@ -18,6 +19,7 @@ from benchmarks.soak.timeline import (
     Container,
     Timeline,
     Violation,
+    resolve_service,
 )
 
 ALL_IS_WELL: Final = "it runs as it should"
@@ -25,13 +27,20 @@ CRASH_LOOP_WINDOW_S: Final = 60.0
 CRASH_LOOP_CRASHES: Final = 3
 EXIT_ROLLED_BACK: Final = 3
 # After these, dray may rightly not know the state of a node, or not respond.
-_DISTURBANCES: Final = (*OUTAGES, Kind.JUMP_CLOCK, Kind.RESTART_DAEMON, Kind.REPLACE_MANAGER)
+_DISTURBANCES: Final = (*ABSENCES, Kind.JUMP_CLOCK, Kind.RESTART_DAEMON, Kind.REPLACE_MANAGER)
+# These stream through daemons and a scheduler, or need a volume that stays on its node.
+_VOLUME_KINDS: Final = (
+    *(Kind.MOVE_VOLUME, Kind.BACK_UP, Kind.RESTORE_VOLUME, Kind.REVERT_DATA),
+    *(Kind.INTERRUPT_MOVE, Kind.INTERRUPT_BACKUP, Kind.INTERRUPT_RESTORE, Kind.INTERRUPT_REVERT),
+)
 
 
 def check_reports(timeline: Timeline, run: Run) -> Iterator[Violation]:
     """Whatever a report says was true at some time in the 10 s before it."""
     for report in timeline.all(Report):
         is_calm = not timeline.operations(_DISTURBANCES, report.start - RECOVERY_S, report.end)
+        if report.exit_code and report.service == "db":  # it may have asked for the other name
+            is_calm &= not timeline.operations([Kind.RENAME_DATABASE], report.start, report.end)
         if report.exit_code:
             errors = [f"exit code {report.exit_code} without a fault: {report.output}"] * is_calm
         elif report.command == "ps":
@@ -45,7 +54,7 @@ def check_reports(timeline: Timeline, run: Run) -> Iterator[Violation]:
 
 
 def _judge_task(timeline: Timeline, report: Report, task: dict[str, Any], is_calm: bool) -> str:
-    service, state = task["service"], task["state"]
+    service, state = resolve_service(task["service"]), task["state"]
     if service not in REPLICAS:
         return ""
     since = report.start - REPORT_DELAY_S
@@ -130,12 +139,17 @@ def check_exit_codes(timeline: Timeline, _: Run) -> Iterator[Violation]:
     """Exit code 0 means that the result is there, and a failure has a cause."""
     for command in timeline.all(Command):
         judge = _judge_failure if command.exit_code else _judge_success
-        if error := judge(timeline, command):
+        error = judge(timeline, command)
+        if command.interrupted and command.end - command.interrupted > REPORT_DELAY_S:
+            error = f"{command.end - command.interrupted:.0f} s after Ctrl-C"
+        if error:
             shown = f"`dray {' '.join(command.arguments)}` exited with {command.exit_code}"
             yield Violation("wrong-exit-code", command.end, f"{shown}, {error}")
 
 
 def _judge_success(timeline: Timeline, command: Command) -> str:
+    if command.refusal:
+        return f"although it puts a second server on {command.refusal}"
     if command.release.startswith(BAD_RELEASE):
         return f"although release {command.release} cannot run"
     if not command.service:
@@ -146,7 +160,9 @@ def _judge_success(timeline: Timeline, command: Command) -> str:
         # dray cannot stop an old container on a host that it cannot reach.
         unreachable = {
             fault.host
-            for fault in timeline.operations([Kind.BLIP, Kind.HANG_ENGINE], at - RECOVERY_S, at)
+            for fault in timeline.operations(
+                [Kind.BLIP, Kind.HANG_ENGINE, Kind.KILL_DRAY], at - RECOVERY_S, at
+            )
         }
         wanted = [container for container in serving if _is_wanted(container, command)]
         leftovers = [
@@ -166,6 +182,7 @@ def _is_wanted(container: Container, command: Command) -> bool:
     return (
         not container.is_bad
         and command.release in ("", container.start.release)
+        and command.host in ("", container.start.host)
         and not (command.replaces and container.start.at < command.start)
     )
 
@@ -178,19 +195,22 @@ def _judge_failure(timeline: Timeline, command: Command) -> str:
             remains = container.start.at <= at < container.stopped
             if container.start.release == command.release and remains and not faults:
                 return f"but {container} still runs the failed release"
-    if command.may_fail or _is_failure_explained(timeline, command):
+    is_refused = command.refusal and command.refusal in command.output
+    if command.may_fail or command.interrupted or is_refused:
+        return ""
+    if is_failure_explained(timeline, command.kind, command.start, command.end):
         return ""
     return f"without a fault: {command.output.strip()[-300:]}"
 
 
-def _is_failure_explained(timeline: Timeline, command: Command) -> bool:
-    since, end = command.start - RECOVERY_S, command.end
+def is_failure_explained(timeline: Timeline, kind: str, start: float, end: float) -> bool:
+    """Return whether something else happened that may make a command of this kind fail."""
+    since = start - RECOVERY_S
     if timeline.operations(FAULT_KINDS, since, end):
         return True
-    if command.kind == Kind.CHANGE_ENCRYPTION:  # it needs all nodes
+    if kind == Kind.CHANGE_ENCRYPTION:  # it needs all nodes
         return bool(timeline.operations([Kind.REPLACE_MANAGER], since, end))
-    # These stream through daemons and a scheduler.
-    if command.kind in (Kind.MOVE_VOLUME, Kind.BACK_UP, Kind.RESTORE_VOLUME):
+    if kind in _VOLUME_KINDS:
         return bool(timeline.operations([*_DISTURBANCES, Kind.DRAIN], since, end))
     data_hosts = {
         container.start.host

@@ -5,14 +5,17 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
+import math
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -37,6 +40,16 @@ class Interrupted(Exception):
     """The run was interrupted, so an operation ends early."""
 
 
+@dataclass(frozen=True, slots=True)
+class Result:
+    """How a command ended; `interrupted` is when it got SIGINT, or 0."""
+
+    returncode: int
+    stdout: str
+    stderr: str
+    interrupted: float
+
+
 class Cluster:
     """A running cluster, and the workstation of its admin on the lab's switch."""
 
@@ -46,6 +59,8 @@ class Cluster:
         self.managers = self.hosts[:MANAGERS]
         self.home = lab.directory / "home"
         self.project = self.home / "shop"
+        self.database = "db"
+        """The name of PostgreSQL's service in the Compose file."""
         self.interrupted = threading.Event()
         self._password_number = 0
         self.registry = Registry(
@@ -61,8 +76,12 @@ class Cluster:
         }
 
     def dray(
-        self, *arguments: str, on: Host | None = None, environment: Mapping[str, str] | None = None
-    ) -> subprocess.CompletedProcess[str]:
+        self,
+        *arguments: str,
+        on: Host | None = None,
+        environment: Mapping[str, str] | None = None,
+        interrupt_after_s: float = math.inf,
+    ) -> Result:
         """Run a command in the project's directory, or as root of a host."""
         place = self.lab.switch_place() if on is None else on.place()
         base = self._environment if on is None else {"HOME": "/run", **_BYTECODE}
@@ -75,14 +94,21 @@ class Cluster:
             cwd=self.project if on is None else "/",
         )
         deadline = time.monotonic() + COMMAND_TIMEOUT_S
+        interrupt_at, interrupted = time.monotonic() + interrupt_after_s, 0.0
         while True:
+            if time.monotonic() >= interrupt_at and process.is_running:
+                interrupt_at, interrupted = math.inf, time.time()
+                process.send_signal(signal.SIGINT)
             if self.interrupted.is_set() or time.monotonic() > deadline:
                 process.kill()
             with contextlib.suppress(subprocess.TimeoutExpired):
-                out, err = (data.decode(errors="replace") for data in process.communicate(None, 1))
+                output = process.communicate(
+                    None, min(max(interrupt_at - time.monotonic(), 0.01), 1)
+                )
                 break
         self.sleep(0)
-        return subprocess.CompletedProcess(arguments, process.wait(), out, err)
+        out, err = (data.decode(errors="replace") for data in output)
+        return Result(process.wait(), out, err, interrupted)
 
     def sleep(self, duration_s: float) -> None:
         """Wait, unless the run is interrupted.
@@ -140,6 +166,14 @@ class Cluster:
         auth = base64.b64encode(f"{_REGISTRY_USER}:{self._password}".encode()).decode()
         config = {"auths": {self.registry.address: {"auth": auth}}}
         _replace(self.home / ".docker/config.json", json.dumps(config))
+
+    def write_compose_file(self, *replacements: tuple[str, str]) -> None:
+        """Write the shop's Compose file, with parts of its text replaced."""
+        text = (images.SHOP / "compose.yaml").read_text()
+        for old, new in replacements:
+            assert old in text, old
+            text = text.replace(old, new)
+        _replace(self.project / "compose.yaml", text)
 
     def copy_logs(self, directory: Path, hosts: Sequence[Host] = ()) -> None:
         """Append the logs of the daemons and engines of some or all hosts to a directory."""

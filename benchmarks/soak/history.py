@@ -27,6 +27,14 @@ class Kind(enum.StrEnum):
     MOVE_VOLUME = "move_volume"
     BACK_UP = "back_up"
     RESTORE_VOLUME = "restore_volume"
+    REVERT_DATA = "revert_data"
+    RENAME_DATABASE = "rename_database"
+    DOUBLE_DATABASE = "double_database"
+    INTERRUPT_DEPLOY = "interrupt_deploy"
+    INTERRUPT_MOVE = "interrupt_move"
+    INTERRUPT_BACKUP = "interrupt_backup"
+    INTERRUPT_RESTORE = "interrupt_restore"
+    INTERRUPT_REVERT = "interrupt_revert"
     DRAIN = "drain"
     RESTART_DAEMON = "restart_daemon"
     REPLACE_MANAGER = "replace_manager"
@@ -37,6 +45,8 @@ class Kind(enum.StrEnum):
     HANG_ENGINE = "hang_engine"
     EXPIRE_LOGIN = "expire_login"
     JUMP_CLOCK = "jump_clock"
+    KILL_FENCE = "kill_fence"
+    KILL_DRAY = "kill_dray"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +71,8 @@ class Operation:
             on that host. "*" is all.
         scales_to: The number of `web` replicas that the user asked for; 0 if unchanged.
         victims: Containers that the operator killed.
-        succeeded: False if a command failed, so that the request may be carried out later.
+        succeeded: False if a command failed, so that the request may be carried out later; or if
+            a killed fence did not return.
     """
 
     kind: str
@@ -86,6 +97,9 @@ class Command:
         replaces: All of them must be new.
         is_blocked: A failed migration must keep it from starting any task of that service.
         may_fail: A failure is a correct result even without a fault.
+        host: Where all of them must run; "" for anywhere.
+        refusal: It must be refused, with a message that has this word.
+        interrupted: When it got SIGINT; 0 if it did not.
     """
 
     kind: str
@@ -100,6 +114,54 @@ class Command:
     replaces: bool = False
     may_fail: bool = False
     is_blocked: bool = False
+    host: str = ""
+    refusal: str = ""
+    interrupted: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Interruption:
+    """The time from the start of an interrupted command until the user's next change.
+
+    If the command has begun, `replicas` containers of `service` must run at the end, all of them
+    with `release` and on `host`, if these are given.
+    """
+
+    kind: str
+    start: float
+    end: float
+    volume: str = ""
+    service: str = ""
+    replicas: int = 0
+    release: str = ""
+    host: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Poll:
+    """The operation that `dray volume ls` showed, and whether its result was there afterwards."""
+
+    at: float
+    volume: str
+    operation: str
+    is_done: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DataRevert:
+    """A `revert --with-data` to `release` began at `at`; the `up` had ended at `deployed`."""
+
+    at: float
+    deployed: float
+    release: str
+
+
+@dataclass(frozen=True, slots=True)
+class SetAside:
+    """The keys in the volume that a revert kept; the `up` that it undid began at `since`."""
+
+    since: float
+    ranges: Sequence[Sequence[int]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,7 +284,7 @@ class Load:
 
 Record = (
     Run | Operation | Command | Report | Started | Health | Signalled | Exited | Write | Read
-    | Failover | Progress | Failure | Load
+    | Failover | Progress | Failure | Load | Interruption | Poll | DataRevert | SetAside
 )  # fmt: skip
 _TYPES: Final = {kind.__name__: kind for kind in get_args(Record)}
 
@@ -247,6 +309,11 @@ def load(path: Path) -> list[Record]:
     """Read a history, without a last line that is still being written."""
     rows = [json.loads(line) for line in path.read_text().split("\n")[:-1]]
     return [_TYPES[row.pop("type")](**row) for row in rows]
+
+
+def to_keys(ranges: Iterable[Sequence[int]]) -> set[int]:
+    """Expand inclusive ranges."""
+    return {key for first, last in ranges for key in range(first, last + 1)}
 
 
 def to_ranges(keys: Iterable[int]) -> list[list[int]]:

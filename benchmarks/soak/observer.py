@@ -19,7 +19,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from benchmarks.soak.history import Exited, Health, Load, Record, Recorder, Signalled, Started
-from benchmarks.soak.timeline import PROXY
+from benchmarks.soak.timeline import PROXY, resolve_service
 from tests.lab.host import Host
 
 POLL_INTERVAL_S: Final = 0.2
@@ -88,7 +88,7 @@ class Observer:
         return [
             start
             for start in list(self._started.values())
-            if start.service == service and start.container in self._last_seen
+            if resolve_service(start.service) == service and start.container in self._last_seen
         ]
 
     def _follow(self, host: Host) -> None:

@@ -4,25 +4,46 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import functools
 import itertools
-import json
+import math
 import os
 import random
 import re
 import signal
+import tempfile
 import threading
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.soak.clients import DB_PASSWORD
 from benchmarks.soak.cluster import TOKEN, Cluster, Interrupted
-from benchmarks.soak.history import BAD_RELEASE, Command, Kind, Operation, Recorder
+from benchmarks.soak.history import (
+    BAD_RELEASE,
+    Command,
+    DataRevert,
+    Interruption,
+    Kind,
+    Operation,
+    Poll,
+    Recorder,
+    SetAside,
+    to_ranges,
+)
 from benchmarks.soak.observer import Observer, list_processes
 from benchmarks.soak.plan import Step
 from benchmarks.soak.timeline import PROXY, REPLICAS, REPLICATED, SINGLETON, STATEFUL
+from benchmarks.soak.volumes import (
+    VOLUMES,
+    Listing,
+    find_last_backup,
+    list_set_aside,
+    list_volumes,
+    read_ledger,
+)
 from tests.lab.host import Host
 
 WAIT: Final = ("--timeout", "120s")
@@ -30,7 +51,13 @@ ATTEMPTS_MAX: Final = 8  # of commands that a user would repeat until they succe
 RETRY_INTERVAL_S: Final = 5.0
 RESTART_TIMEOUT_S: Final = 60.0
 FAILOVER_TIMEOUT_S: Final = 45.0
-_VOLUMES: Final = {"db": "pgdata", "redis": "redisdata"}
+FENCE_TIMEOUT_S: Final = 20.0
+SETTLE_TIMEOUT_S: Final = 120.0  # for the cluster to finish what an interrupted command began
+QUIET_S: Final = 10.0  # after so long without a sign of it, an operation counts as not begun
+POLL_INTERVAL_S: Final = 0.3
+_FENCE: Final = "\0dray.node.fence.process\0"
+# Not wireguard-go, which stands in for the kernel, nor the singletons' guard.
+_DRAY_PROCESS: Final = r"\0-m\0dray\.|^[^\0]*\b(etcd|restic)\0"
 _BACKUP_ID: Final = re.compile(r": backup ([0-9a-f]{8}) ")
 _METRICS_PORTS: Final = {"scheduler": 7402, "node": 7403}
 # What cannot run beside a successor, and so stops when its node is drained.
@@ -66,6 +93,9 @@ class Operator:
         self._lock = threading.Lock()
         self._busy: set[Host] = set()
         self._has_history = False
+        self._up_flags: tuple[str, ...] = ()
+        self._reverted_since = 0.0  # when the `up` began that the last revert of data was to undo
+        self._is_reverting = False
         self._is_encrypted = True  # as `dray init` leaves it; False after a failed change too
         self.is_deployed = False
         """Whether the last command that changed the project succeeded."""
@@ -74,6 +104,7 @@ class Operator:
             "WEB_TAG": "1",
             "WEB_REPLICAS": "2",
             **{f"{name}_RELEASE": "1" for name in ("WEB", "WORKER", "MIGRATE", "BILLING", "DB")},
+            "CART_RELEASE": "0",  # that of no other service
             **{f"{name}_DEFECT": "" for name in ("WEB", "WORKER", "MIGRATE")},
         }
 
@@ -111,18 +142,21 @@ class Operator:
         *arguments: str,
         on: Host | None = None,
         token: str = "",
+        interrupt_after_s: float = math.inf,
         **claims: Any,
     ) -> Command:
         start = time.time()
+        environment = {"DRAY_TOKEN": token} if token else {}
         result = self._cluster.dray(
-            *arguments, on=on, environment={"DRAY_TOKEN": token} if token else {}
+            *arguments, on=on, environment=environment, interrupt_after_s=interrupt_after_s
         )
         output = (result.stdout + result.stderr)[-4000:]
+        claims["interrupted"] = result.interrupted
         command = Command(
             action.kind, arguments, start, time.time(), result.returncode, output, **claims
         )
         self._recorder.add(dataclasses.replace(command, output=TOKEN.sub("TOKEN", output)))
-        if command.exit_code:
+        if command.exit_code and not command.interrupted and not command.refusal:
             action.fields["succeeded"] = False
         return command
 
@@ -141,12 +175,26 @@ class Operator:
         lines = [f"{name}={value}\n" for name, value in {**self._variables, **overrides}.items()]
         (self._cluster.project / ".env").write_text("".join(lines))
 
-    def _up(self, action: Action, **claims: Any) -> None:
+    def _up(self, action: Action, **claims: Any) -> Command:
         """Deploy the good files; by default that claims the current release of `web`."""
         replicas = action.fields["scales_to"] = int(self._variables["WEB_REPLICAS"])
         web = {"service": "web", "replicas": replicas, "release": self._variables["WEB_RELEASE"]}
         self._write_variables()
-        self.is_deployed = not self._run(action, "up", *WAIT, **{**web, **claims}).exit_code
+        command = self._run(action, "up", *WAIT, *self._up_flags, **{**web, **claims})
+        self.is_deployed = not command.exit_code
+        if self.is_deployed:
+            self._up_flags = ()
+        return command
+
+    def _name(self, service: str) -> str:
+        return self._cluster.database if service == "db" else service
+
+    def _stop(self, action: Action, service: str) -> bool:
+        return not self._run(action, "stop", self._name(service), *WAIT, service=service).exit_code
+
+    def _start(self, action: Action, service: str, host: str = "") -> None:
+        claims = {"service": service, "replicas": 1, "host": host}
+        self._retry(action, "start", self._name(service), *WAIT, **claims)
 
     def _up_bad(self, action: Action, defect: str) -> None:
         """Deploy a release of `web` that cannot run."""
@@ -221,17 +269,17 @@ class Operator:
 
     def _move_volume(self, action: Action) -> None:
         service = action.rng.choice(STATEFUL)
-        volume = _VOLUMES[service]
+        volume = VOLUMES[service]
         candidates = [host for host in self._cluster.hosts if not _has_volume(host, volume)]
         with self._reserve(action.rng.sample(candidates, len(candidates))) as target:
             action.fields.update(stops=[service], detail=f"{volume} to {target.name}")
-            if not self._run(action, "stop", service, *WAIT, service=service).exit_code:
+            if self._stop(action, service):
                 self._run(action, "volume", "move", f"shop/{volume}", target.name)
-            self._retry(action, "start", service, *WAIT, service=service, replicas=1)
+            self._start(action, service)
 
     def _back_up(self, action: Action) -> None:
         """Back up a database under load; its clients must not notice more than a pause."""
-        volume = f"shop/{_VOLUMES[action.rng.choice(STATEFUL)]}"
+        volume = f"shop/{VOLUMES[action.rng.choice(STATEFUL)]}"
         action.fields.update(detail=volume)
         if not self._run(action, "volume", "backup", volume).exit_code:
             self._run(action, "volume", "verify", volume)
@@ -239,13 +287,246 @@ class Operator:
     def _restore_volume(self, action: Action) -> None:
         """Replace a stopped database by its own backup: no acknowledged write may be lost."""
         service = action.rng.choice(STATEFUL)
-        volume = f"shop/{_VOLUMES[service]}"
+        volume = f"shop/{VOLUMES[service]}"
         action.fields.update(stops=[service], detail=volume)
-        if not self._run(action, "stop", service, *WAIT, service=service).exit_code:
-            backup = self._run(action, "volume", "backup", volume)
-            if not backup.exit_code and (match := _BACKUP_ID.search(backup.output)):
-                self._run(action, "volume", "restore", volume, "--at", match[1], "--yes")
-        self._retry(action, "start", service, *WAIT, service=service, replicas=1)
+        if self._stop(action, service) and (backup_id := self._take_backup(action, volume)):
+            self._run(action, "volume", "restore", volume, "--at", backup_id, "--yes")
+        self._start(action, service)
+
+    def _take_backup(self, action: Action, volume: str) -> str:
+        """Return the id of a new backup; "" if that failed."""
+        backup = self._run(action, "volume", "backup", volume)
+        match = _BACKUP_ID.search(backup.output)
+        return match[1] if match and not backup.exit_code else ""
+
+    # --- one writer ---
+
+    def _write_database(self, name: str) -> None:
+        """Give PostgreSQL's service a name, and keep `db` as its host name."""
+        alias = "" if name == "db" else "    networks: {default: {aliases: [db]}}\n"
+        self._cluster.write_compose_file(
+            ("\n  db:\n", f"\n  {name}:\n{alias}"), (" db: {condition", f" {name}: {{condition")
+        )
+
+    def _rename_database(self, action: Action) -> None:
+        """Rename the service, and remove the old one; the new server must wait for it."""
+        name = self._cluster.database = "postgres" if self._cluster.database == "db" else "db"
+        action.fields.update(stops=["db"], detail=f"to {name}")
+        self._write_database(name)
+        self._up_flags = ("--remove-orphans",)
+        claims = {"service": "db", "replicas": 1, "release": self._variables["DB_RELEASE"]}
+        self._up(action, replaces=True, **claims)
+        for _ in range(ATTEMPTS_MAX):  # later commands use the new name
+            if not self.is_deployed:
+                self._cluster.sleep(RETRY_INTERVAL_S)
+                self._up(action, **claims)
+
+    def _double_database(self, action: Action) -> None:
+        """Ask for a second server on the volume: by scaling, and by a rename that keeps the old."""
+        name, volume = self._cluster.database, VOLUMES["db"]
+        if not self._run(action, "scale", f"{name}=2", *WAIT, refusal=volume).exit_code:
+            self._retry(action, "scale", f"{name}=1", *WAIT)
+        # With another port, so that only the volume is a reason to refuse it.
+        self._cluster.write_compose_file(
+            ("\n  db:\n", "\n  pg:\n"), (" db: {condition", " pg: {condition"), ("5432:", "5433:")
+        )
+        self._write_variables()
+        action.fields["scales_to"] = int(self._variables["WEB_REPLICAS"])
+        renamed = self._run(action, "up", *WAIT, refusal=volume)
+        self._write_database(name)
+        if not renamed.exit_code or volume not in renamed.output:  # it may have been applied
+            self._up_flags = ("--remove-orphans",)
+            self._up(action)
+
+    # --- reverts of data ---
+
+    def _revert_data(self, action: Action, interrupt_after_s: float = math.inf) -> None:
+        """Deploy a release of the cart, let it take writes, and undo both."""
+        earlier = self._variables["CART_RELEASE"]
+        # First deploy whatever else differs, so that the revert undoes only the cart.
+        if self._up(action).exit_code:
+            return
+        self._release(action, REPLICATED)
+        action.fields["stops"] = [REPLICATED]
+        cart = {"service": REPLICATED, "replicas": 1}
+        deployment = self._up(action, release=self._variables["CART_RELEASE"], **cart)
+        if deployment.exit_code:
+            return
+        self._cluster.sleep(action.rng.uniform(2, 12))  # with or without a newer replica
+        self._is_reverting, self._reverted_since = True, deployment.start
+        self._recorder.add(DataRevert(time.time(), deployment.end, earlier))
+        self._run_interrupted(
+            action,
+            ("revert", "-p", "shop", "--with-data", "--yes", *WAIT),
+            interrupt_after_s,
+            VOLUMES[REPLICATED],
+            lambda listing: bool(list_set_aside(listing)),
+            release=earlier,
+            **cart,
+        )
+        self.collect_set_aside()
+        self._is_reverting = False
+        self._up(action, release=self._variables["CART_RELEASE"], **cart)
+
+    def collect_set_aside(self) -> None:
+        """Record the writes that a revert has kept, and remove them, as the manual describes."""
+        for _ in range(ATTEMPTS_MAX if self._reverted_since else 0):
+            listing = list_volumes(self._cluster)
+            if VOLUMES[REPLICATED] in listing and all(map(self._rescue, list_set_aside(listing))):
+                return
+            self._cluster.sleep(RETRY_INTERVAL_S)
+
+    def _rescue(self, key: str) -> bool:
+        with tempfile.TemporaryDirectory(dir=self._cluster.home) as directory:
+            if self._cluster.dray("volume", "cp", f"shop/{key}:/", directory).returncode:
+                return False
+            ranges = to_ranges(read_ledger(Path(directory)))
+        self._recorder.add(SetAside(self._reverted_since, ranges))
+        return not self._cluster.dray("volume", "rm", f"shop/{key}", "--yes").returncode
+
+    # --- Ctrl-C ---
+
+    def _run_interrupted(
+        self,
+        action: Action,
+        arguments: Sequence[str],
+        after_s: float,
+        volume: str,
+        is_done: Callable[[Listing], bool],
+        *,
+        starts: str = "",
+        **claims: Any,
+    ) -> bool:
+        """Run a command on a volume until Ctrl-C, and watch what the cluster does then.
+
+        Args:
+            action: The operation.
+            arguments: The command.
+            after_s: When it gets SIGINT, unless it has exited.
+            volume: The volume's key.
+            is_done: Tells whether the command's result is there.
+            starts: A stopped service to start at once; it must wait for the operation.
+            claims: The containers that run once it is done.
+
+        Returns:
+            Whether it is done.
+        """
+        command = self._run(action, *arguments, interrupt_after_s=after_s, **claims)
+        if not command.exit_code:
+            return True
+        if starts:
+            self._run(action, "start", self._name(starts), "--detach")
+        has_result = self._poll_volume(volume, is_done)
+        if has_result and claims:
+            self._await(lambda: self._is_running(**claims), SETTLE_TIMEOUT_S)
+        if command.interrupted:
+            self._recorder.add(
+                Interruption(action.kind, command.start, time.time(), volume, **claims)
+            )
+        return has_result
+
+    def _poll_volume(self, volume: str, is_done: Callable[[Listing], bool]) -> bool:
+        """Record listings until no operation runs, and return whether it has left its result."""
+        deadline, idle_times, has_result = time.time() + SETTLE_TIMEOUT_S, [], False
+        while time.time() < deadline:
+            listing = list_volumes(self._cluster)
+            if volume in listing:
+                operation, has_result = listing[volume]["operation"], is_done(listing)
+                self._recorder.add(Poll(time.time(), volume, operation, has_result))
+                idle_times = [] if operation else [*idle_times, time.time()]
+                if idle_times and (has_result or time.time() - idle_times[0] > QUIET_S):
+                    break
+            self._cluster.sleep(POLL_INTERVAL_S)
+        return has_result
+
+    def _is_running(self, service: str, replicas: int, release: str = "", host: str = "") -> bool:
+        running = self._observer.running_containers(service)
+        return len(running) >= replicas and all(
+            release in ("", start.release) and host in ("", start.host) for start in running
+        )
+
+    def _await(self, is_so: Callable[[], bool], timeout_s: float) -> bool:
+        deadline = time.monotonic() + timeout_s
+        while not is_so():
+            if time.monotonic() > deadline:
+                return False
+            self._cluster.sleep(POLL_INTERVAL_S)
+        return True
+
+    def _interrupt_deploy(self, action: Action) -> None:
+        self._release(action, "web", "worker", "migrate", SINGLETON)
+        action.fields["stops"] = [SINGLETON]
+        command = self._up(action, interrupt_after_s=_choose_delay_s(action, 20))
+        if command.interrupted:
+            web = {"service": "web", "replicas": command.replicas, "release": command.release}
+
+            def has_begun() -> bool:
+                starts = (self._observer.running_containers(name) for name in ("web", SINGLETON))
+                return any(start.release == command.release for start in itertools.chain(*starts))
+
+            if self._await(has_begun, 2 * QUIET_S):
+                self._await(lambda: self._is_running(**web), SETTLE_TIMEOUT_S)
+            self._recorder.add(Interruption(action.kind, command.start, time.time(), **web))
+            self._up(action)
+        self._has_history |= self.is_deployed
+
+    def _interrupt_move(self, action: Action) -> None:
+        """Move the replicated volume with its service, or a plain one whose service is stopped."""
+        service = action.rng.choice([*STATEFUL, REPLICATED, REPLICATED])
+        volume, is_plain = VOLUMES[service], service in STATEFUL
+        candidates = [host for host in self._cluster.hosts if not _has_volume(host, volume)]
+        with self._reserve(action.rng.sample(candidates, len(candidates))) as target:
+            action.fields.update(stops=[service], detail=f"{volume} to {target.name}")
+            move = functools.partial(
+                self._run_interrupted,
+                action,
+                ("volume", "move", f"shop/{volume}", target.name),
+                _choose_delay_s(action, 8),
+                volume,
+                lambda listing: listing[volume]["node"] == target.name,
+            )
+            if not is_plain:
+                move(service=service, replicas=1, host=target.name)
+                return
+            starts = action.rng.choice(["", service])
+            has_moved = self._stop(action, service) and move(starts=starts)
+            self._start(action, service, target.name if has_moved else "")
+
+    def _interrupt_backup(self, action: Action) -> None:
+        volume = action.fields["detail"] = VOLUMES[action.rng.choice(STATEFUL)]
+        before = list_volumes(self._cluster)
+        if volume in before and self._run_interrupted(
+            action,
+            ("volume", "backup", f"shop/{volume}"),
+            _choose_delay_s(action, 8),
+            volume,
+            lambda listing: find_last_backup(listing[volume]) != find_last_backup(before[volume]),
+        ):
+            self._run(action, "volume", "verify", f"shop/{volume}")
+
+    def _interrupt_restore(self, action: Action) -> None:
+        """Restore a stopped database from its own backup, which lacks only a marker file."""
+        service = action.rng.choice(STATEFUL)
+        volume = VOLUMES[service]
+        action.fields.update(stops=[service], detail=volume)
+        if self._stop(action, service) and (backup := self._take_backup(action, f"shop/{volume}")):
+            path = f"/var/lib/docker/volumes/shop_{volume}/_data/marker-{next(self._numbers)}"
+            hosts = [host for host in self._cluster.hosts if _has_volume(host, volume)]
+            markers = [host.outside_path(path) for host in hosts]  # also of stale copies
+            for marker in markers:
+                marker.touch()
+            self._run_interrupted(
+                action,
+                ("volume", "restore", f"shop/{volume}", "--at", backup, "--yes"),
+                _choose_delay_s(action, 12),
+                volume,
+                lambda _: not all(marker.exists() for marker in markers),
+                starts=action.rng.choice(["", service]),
+            )
+        self._start(action, service)
+
+    def _interrupt_revert(self, action: Action) -> None:
+        self._revert_data(action, _choose_delay_s(action, 8))
 
     # --- nodes ---
 
@@ -306,10 +587,12 @@ class Operator:
     def _replace_manager(self, action: Action) -> None:
         """Remove a manager, by `dray leave` or after it was lost, and let it join as a new one."""
         managers = self._cluster.managers
+        # What a revert sets aside is not replicated.
+        kept = [VOLUMES[name] for name in (VOLUMES if self._is_reverting else STATEFUL)]
         candidates = [
             host
             for host in action.rng.sample(managers, len(managers))
-            if not any(_has_volume(host, volume) for volume in _VOLUMES.values())
+            if not any(_has_volume(host, volume) for volume in kept)
         ]
         with self._reserve(candidates) as host:
             action.fields.update(host=host.name, stops=_STOPPED_BY_DRAIN, detail="leave")
@@ -360,13 +643,10 @@ class Operator:
 
     def _fail_over(self, action: Action) -> None:
         """Cut the power of the replicated volume's host, once dray says that it would fail over."""
-        listed = self._cluster.dray("volume", "ls", "-p", "shop", "--format", "json")
         armed = {
             volume["node"]
-            for volume in ([] if listed.returncode else json.loads(listed.stdout))
-            if not volume["is_stale"]
-            and volume["replication"]
-            and volume["replication"]["is_failover_armed"]
+            for volume in list_volumes(self._cluster).values()
+            if volume["replication"] and volume["replication"]["is_failover_armed"]
         }
         with self._reserve([host for host in self._cluster.hosts if host.name in armed]) as host:
             start = action.fields["start"] = time.time()
@@ -378,6 +658,31 @@ class Operator:
                 ):
                     self._cluster.sleep(1.0)
             self._recorder.add(Operation(Kind.POWER_CUT, start, time.time(), host.name))
+
+    @contextlib.contextmanager
+    def _target_writer(self, action: Action) -> Iterator[Host]:
+        names = {start.host for start in self._observer.running_containers(REPLICATED)}
+        with self._reserve([host for host in self._cluster.hosts if host.name in names]) as host:
+            action.fields["host"] = host.name
+            yield host
+
+    def _kill_fence(self, action: Action) -> None:
+        """Kill the fence beside the replicated volume's writer, which must go on."""
+        with self._target_writer(action) as host:
+            old = _find_processes(host, _FENCE)
+            _kill(old)
+            action.fields["succeeded"] = self._await(
+                lambda: bool(_find_processes(host, _FENCE) - old), FENCE_TIMEOUT_S
+            )
+
+    def _kill_dray(self, action: Action) -> None:
+        """Kill all of dray on the writer's host, for longer than a failover takes."""
+        with self._target_writer(action) as host:
+            while pids := _find_processes(host, _DRAY_PROCESS):
+                _kill(pids)
+                self._cluster.sleep(POLL_INTERVAL_S)
+            self._cluster.sleep(action.rng.uniform(25, FAILOVER_TIMEOUT_S))
+            self._cluster.start_daemons(host)
 
     def _hang_engine(self, action: Action) -> None:
         """Freeze dockerd; half of the time a replica of `web` crashes meanwhile."""
@@ -422,12 +727,29 @@ def _has_volume(host: Host, volume: str) -> bool:
     return host.outside_path(f"/var/lib/docker/volumes/shop_{volume}").exists()
 
 
+def _choose_delay_s(action: Action, delay_s_max: float) -> float:
+    """Return when to press Ctrl-C: mostly early, since an idle machine finishes sooner."""
+    return 0.5 * (delay_s_max / 0.5) ** action.rng.random()
+
+
+def _kill(pids: set[int]) -> None:
+    """Kill processes at one instant: none of them sees another one die."""
+    for number, pid in itertools.product((signal.SIGSTOP, signal.SIGKILL), pids):
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
 def _find_daemon(host: Host, daemon: str) -> set[int]:
     """Return the process of `dray node run` or `dray scheduler run` on a host, if it runs."""
+    return _find_processes(host, f"\0{daemon}\0run\0")
+
+
+def _find_processes(host: Host, pattern: str) -> set[int]:
+    """Return a host's processes outside of its engine whose command line matches."""
     pids = set()
     for pid in host.lab.cgroups.processes(host.name, "user"):
         with contextlib.suppress(OSError):
-            if f"\0{daemon}\0run\0" in Path(f"/proc/{pid}/cmdline").read_text():
+            if re.search(pattern, Path(f"/proc/{pid}/cmdline").read_text()):
                 pids.add(pid)
     return pids
 

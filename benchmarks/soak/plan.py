@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
@@ -9,24 +10,32 @@ from typing import Final
 
 from benchmarks.soak.history import Kind
 
-PROJECT_KINDS: Final = (
+_EVERYDAY_KINDS: Final = (
     *(Kind.DEPLOY, Kind.DEPLOY_DATABASE, Kind.DEPLOY_BAD, Kind.CHANGE_SECRET),
     *(Kind.CHANGE_CONFIG, Kind.REVERT, Kind.SCALE, Kind.MOVE_VOLUME),
     *(Kind.BACK_UP, Kind.RESTORE_VOLUME),
 )
+_DATA_KINDS: Final = (
+    *(Kind.REVERT_DATA, Kind.RENAME_DATABASE, Kind.DOUBLE_DATABASE, Kind.INTERRUPT_DEPLOY),
+    *(Kind.INTERRUPT_MOVE, Kind.INTERRUPT_BACKUP, Kind.INTERRUPT_RESTORE, Kind.INTERRUPT_REVERT),
+)
+PROJECT_KINDS: Final = (*_EVERYDAY_KINDS, *_DATA_KINDS)
 NODE_KINDS: Final = (Kind.DRAIN, Kind.RESTART_DAEMON, Kind.REPLACE_MANAGER)
-FAULT_KINDS: Final = (
+_HOST_FAULTS: Final = (
     *(Kind.BLIP, Kind.POWER_CUT, Kind.HANG_ENGINE, Kind.EXPIRE_LOGIN, Kind.JUMP_CLOCK),
     Kind.FAIL_OVER,
 )
-# Lane: its deck of operations, and the range of the pause before each, in seconds. The pauses leave
+# A killed fence is not among them: it excuses nothing.
+FAULT_KINDS: Final = (*_HOST_FAULTS, Kind.KILL_DRAY)
+_KILLS: Final = (Kind.KILL_FENCE, Kind.KILL_DRAY)
+# Lane: its decks of operations, and the range of the pause before each, in seconds. Pauses leave
 # time without any fault, in which the checker excuses nothing.
 _LANES: Final = {
-    "project": (PROJECT_KINDS, (1, 8)),
-    "nodes": ((*NODE_KINDS, Kind.RESTART_DAEMON, Kind.RESTART_DAEMON), (5, 30)),
-    "encryption": ((Kind.CHANGE_ENCRYPTION,), (5, 60)),
-    "faults": ((*FAULT_KINDS, Kind.BLIP, Kind.BLIP), (15, 60)),
-    "more faults": (FAULT_KINDS, (90, 240)),
+    "project": ([_EVERYDAY_KINDS, _DATA_KINDS], (1, 8)),
+    "nodes": ([(*NODE_KINDS, Kind.RESTART_DAEMON, Kind.RESTART_DAEMON), _KILLS], (5, 30)),
+    "encryption": ([(Kind.CHANGE_ENCRYPTION,)], (5, 60)),
+    "faults": ([(*_HOST_FAULTS, Kind.BLIP, Kind.BLIP)], (15, 60)),
+    "more faults": ([_HOST_FAULTS], (90, 240)),
 }
 
 
@@ -40,16 +49,21 @@ class Step:
 
 
 def plan_lanes(seed: int, kinds: Collection[Kind]) -> dict[str, Iterator[Step]]:
-    """Return an endless sequence of steps for each lane that has any of these kinds."""
-    return {
-        name: _deal(random.Random(f"{seed} {name}"), chosen, pauses_s)
-        for name, (deck, pauses_s) in _LANES.items()
-        if (chosen := [kind for kind in deck if kind in kinds])
-    }
+    """Return an endless sequence of steps for each lane that has any of these kinds.
+
+    Odd seeds begin with a lane's last deck, so that short runs reach every deck.
+    """
+    lanes = {}
+    for name, (decks, pauses_s) in _LANES.items():
+        chosen = [[kind for kind in deck if kind in kinds] for deck in decks]
+        if any(chosen):
+            rng = random.Random(f"{seed} {name}")
+            lanes[name] = _deal(rng, chosen[::-1] if seed % 2 else chosen, pauses_s)
+    return lanes
 
 
-def _deal(rng: random.Random, deck: list[Kind], pauses_s: tuple[int, int]) -> Iterator[Step]:
-    """Deal from a shuffled deck, so that every kind occurs before any repeats."""
-    while True:
+def _deal(rng: random.Random, decks: list[list[Kind]], pauses_s: tuple[int, int]) -> Iterator[Step]:
+    """Deal from shuffled decks in turn, so that every kind occurs before any repeats."""
+    for deck in itertools.cycle(decks):
         for kind in rng.sample(deck, len(deck)):
             yield Step(rng.uniform(*pauses_s), kind, rng.getrandbits(32))

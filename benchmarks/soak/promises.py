@@ -9,17 +9,21 @@ from typing import Final
 
 from benchmarks.soak.history import (
     Command,
+    DataRevert,
     Failover,
     Failure,
     Kind,
     Operation,
     Read,
     Run,
+    SetAside,
     Write,
+    to_keys,
     to_ranges,
 )
 from benchmarks.soak.plan import FAULT_KINDS, PROJECT_KINDS
 from benchmarks.soak.timeline import (
+    ABSENCES,
     OUTAGES,
     PROXY,
     RECOVERY_S,
@@ -46,10 +50,11 @@ _JOBS: Final = ("migrate", "backup")
 
 
 def check_writes(timeline: Timeline, _: Run) -> Iterator[Violation]:
-    """Every read has all writes that were acknowledged before it began, or a failover stated."""
-    reported = {(write.store, write.key) for write in _list_forfeited_writes(timeline)}
+    """Every read has all writes that were acknowledged before it began, but those given up."""
+    given_up = (*_list_forfeited_writes(timeline), *_list_set_aside_writes(timeline))
+    reported = {(write.store, write.key) for write in given_up}
     for read in timeline.all(Read):
-        present = {key for first, last in read.ranges for key in range(first, last + 1)}
+        present = to_keys(read.ranges)
         lost = {
             (write.store, write.key)
             for write in timeline.all(Write)
@@ -74,13 +79,44 @@ def _list_forfeited_writes(timeline: Timeline) -> Iterator[Write]:
                     yield write
 
 
+def _list_set_aside_writes(timeline: Timeline) -> Iterator[Write]:
+    """Yield the writes since the start of a reverted `up` that the kept volume really has."""
+    for kept in timeline.all(SetAside):
+        keys = to_keys(kept.ranges)
+        for write in timeline.all(Write):
+            if write.store == REPLICATED and write.at >= kept.since and write.key in keys:
+                yield write
+
+
+def check_data_reverts(timeline: Timeline, _: Run) -> Iterator[Violation]:
+    """Once the earlier release runs again, it reads nothing that the reverted one wrote."""
+    for revert in timeline.all(DataRevert):
+        starts = [
+            container.start.at
+            for container in timeline.containers_of(REPLICATED)
+            if container.start.release == revert.release and container.start.at >= revert.at
+        ]
+        undone = {
+            write.key
+            for write in timeline.all(Write)
+            if write.store == REPLICATED and revert.deployed <= write.at <= revert.at
+        }
+        for read in timeline.all(Read):
+            is_later = read.store == REPLICATED and read.start >= min(starts, default=math.inf)
+            if is_later and (kept := undone & to_keys(read.ranges)):
+                message = f"{REPLICATED} has writes from after the snapshot: {to_ranges(kept)[:5]}"
+                yield Violation("data-not-reverted", read.end, message)
+                break
+
+
 def _sort_by_start(timeline: Timeline, service: str) -> list[Container]:
     return sorted(timeline.containers_of(service), key=lambda container: container.start.at)
 
 
 def check_singleton(timeline: Timeline, _: Run) -> Iterator[Violation]:
-    """Neither the singleton nor the cart starts while the kernel lists an earlier container."""
-    for service, rule in ((SINGLETON, "singleton-twice"), (REPLICATED, "two-writers")):
+    """Neither the singleton nor a store starts while the kernel lists an earlier container."""
+    for service in (SINGLETON, REPLICATED, *STATEFUL):
+        rule = "singleton-twice" if service == SINGLETON else "two-writers"
         for earlier, later in itertools.combinations(_sort_by_start(timeline, service), 2):
             if earlier.exited == math.inf or earlier.last_seen > later.start.at:
                 yield Violation(rule, later.start.at, f"{later} ran beside {earlier}")
@@ -123,8 +159,11 @@ def _is_break_explained(timeline: Timeline, failure: Failure) -> bool:
         return True
     hosts = {failure.entry, *(server.start.host for server in servers)}
     since = failure.start - REPORT_DELAY_S
+    # Without its daemon a task is replaced or fenced, unless it has a plain volume.
+    given_up = [server.start.host for server in servers if failure.service not in STATEFUL]
     return bool(
         timeline.operations(OUTAGES, since, failure.end, hosts)
+        or timeline.operations([Kind.KILL_DRAY], since, failure.end, given_up)
         or timeline.operations([Kind.REPLACE_MANAGER], since, failure.end, [failure.entry])
     )
 
@@ -134,7 +173,7 @@ def _is_outage_explained(timeline: Timeline, failure: Failure) -> bool:
     since, end = failure.start - RECOVERY_S, failure.end
     closing = [Kind.REPLACE_MANAGER, *([Kind.DRAIN] if failure.service == PROXY else [])]
     return bool(
-        timeline.operations(OUTAGES, since, end)
+        timeline.operations(ABSENCES, since, end)
         or timeline.operations(closing, since, end, [failure.entry])
         or any(hang.victims for hang in timeline.operations([Kind.HANG_ENGINE], since, end))
         or not all(
@@ -219,7 +258,7 @@ def _could_lose_grant(timeline: Timeline, run: Run, container: Container) -> boo
     since = at - RECOVERY_S
     restarts = timeline.operations([Kind.RESTART_DAEMON], since, at, [host])
     return bool(
-        timeline.operations(OUTAGES, since, at, [host])
+        timeline.operations(ABSENCES, since, at, [host])
         or timeline.operations([Kind.JUMP_CLOCK], since, at, [host, *run.managers])
         or any(restart.end - restart.start > GRANT_SURVIVES_S for restart in restarts)
         or _could_lose_quorum(timeline, run, since, at)
@@ -229,13 +268,13 @@ def _could_lose_grant(timeline: Timeline, run: Run, container: Container) -> boo
 def _could_lose_write_lease(timeline: Timeline, container: Container) -> bool:
     """Return whether a writer's node was cut off, or two others that may be its witnesses."""
     at = container.stopped
-    absences = timeline.operations((*OUTAGES, Kind.REPLACE_MANAGER), at - RECOVERY_S, at)
+    absences = timeline.operations((*ABSENCES, Kind.REPLACE_MANAGER), at - RECOVERY_S, at)
     absent = {absence.host for absence in absences}
     return container.start.host in absent or len(absent) > 1
 
 
 def _could_lose_quorum(timeline: Timeline, run: Run, start: float, end: float) -> bool:
-    absences = (*OUTAGES, Kind.REPLACE_MANAGER, Kind.RESTART_DAEMON)
+    absences = (*ABSENCES, Kind.REPLACE_MANAGER, Kind.RESTART_DAEMON)
     absent = {absence.host for absence in timeline.operations(absences, start, end, run.managers)}
     return len(absent) > len(run.managers) // 2
 
@@ -258,7 +297,7 @@ def check_repairs(timeline: Timeline, run: Run) -> Iterator[Violation]:
 def _is_repair_hindered(timeline: Timeline, run: Run, start: float) -> bool:
     """Return whether a further fault, a lost quorum or a stopped dependency delays a repair."""
     end = start + REPAIR_S
-    faults = timeline.operations((*OUTAGES, Kind.HANG_ENGINE), start, end)
+    faults = timeline.operations((*ABSENCES, Kind.HANG_ENGINE), start, end)
     return (
         len(faults) > 1
         or any(fault.start > start for fault in faults)
@@ -274,7 +313,7 @@ def check_migrations(timeline: Timeline, _: Run) -> Iterator[Violation]:
         if not command.is_blocked:
             continue
         # Tasks that move are new for another reason.
-        movers = (*OUTAGES, Kind.HANG_ENGINE, Kind.DRAIN, Kind.REPLACE_MANAGER)
+        movers = (*ABSENCES, Kind.HANG_ENGINE, Kind.DRAIN, Kind.REPLACE_MANAGER)
         may_move = timeline.operations(movers, command.start - RECOVERY_S, command.end)
         for container in timeline.containers_of(command.service):
             is_new = command.start <= container.start.at <= command.end

@@ -17,11 +17,12 @@ from typing import Any, Final
 from benchmarks.soak import checker, history, images
 from benchmarks.soak.clients import CLIENTS, DOMAIN
 from benchmarks.soak.cluster import Cluster, create_cluster
-from benchmarks.soak.history import Failover, Kind, Recorder, Report, Run
+from benchmarks.soak.history import Failover, Kind, Poll, Recorder, Report, Run
 from benchmarks.soak.observer import Observer
 from benchmarks.soak.operations import Operator
 from benchmarks.soak.plan import Step, plan_lanes
 from benchmarks.soak.timeline import REPLICAS, REPORT_DELAY_S, Timeline
+from benchmarks.soak.volumes import list_volumes
 from dray.units import parse_duration
 from tests.lab.errors import LabError
 from tests.lab.process import spawn
@@ -64,6 +65,7 @@ def run_seed(
             _log("waiting for recovery")
             recorder.add(_await_recovery(cluster, recorder, start))
             _record_failovers(cluster, recorder)
+            operator.collect_set_aside()  # of a revert that finished late
         except KeyboardInterrupt:
             cluster.interrupted.set()
             recorder.add(_frame(cluster, start, time.time()))  # so that it can be rechecked
@@ -116,6 +118,8 @@ def _await_recovery(cluster: Cluster, recorder: Recorder, start: float) -> Run:
     healed = time.time()
     time.sleep(REPORT_DELAY_S)  # the last command is compared with what follows it
     while True:
+        for key, volume in list_volumes(cluster).items():
+            recorder.add(Poll(time.time(), key, volume["operation"]))
         run = _frame(cluster, start, healed)
         problems = list(checker.check_recovery(Timeline(history.load(recorder.path)), run))
         if not problems or run.end - healed > RECOVERY_TIMEOUT_S:
@@ -183,7 +187,7 @@ def _fetch_report(cluster: Cluster, command: str, service: str) -> Report:
     arguments = {
         "ps": ("-p", "shop", "--format", "json"),
         "status": ("--format", "json"),
-        "explain": (f"shop/{service}",),
+        "explain": (f"shop/{cluster.database if service == 'db' else service}",),
     }[command]
     start = time.time()
     result = cluster.dray(command, *arguments)
@@ -192,7 +196,8 @@ def _fetch_report(cluster: Cluster, command: str, service: str) -> Report:
         return Report(command, start, end, 0, result.stdout, service)
     with contextlib.suppress(ValueError):  # a report of trouble may come with any exit code
         return Report(command, start, end, 0, json.loads(result.stdout))
-    return Report(command, start, end, result.returncode or 1, result.stderr.strip()[-300:])
+    about = service if command == "explain" else ""
+    return Report(command, start, end, result.returncode or 1, result.stderr.strip()[-300:], about)
 
 
 def _save_state(cluster: Cluster, directory: Path) -> None:

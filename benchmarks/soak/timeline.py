@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
 from benchmarks.soak.history import (
@@ -24,6 +24,7 @@ T = TypeVar("T")
 PROXY: Final = "proxy"  # the ingress proxies, under one service name
 SINGLETON: Final = "billing"
 STATEFUL: Final = ("db", "redis")
+DATABASE_NAMES: Final = ("db", "postgres", "pg")  # all count as "db"
 REPLICATED: Final = "cart"  # a store on a replicated volume
 VOLUME_LOSS_S: Final = 60.0  # its `volume_loss`
 # The least number of replicas of each long-running service of the shop.
@@ -39,8 +40,14 @@ REPLICAS: Final = {
 HEALTH_CHECKED: Final = ("nginx", "web", "db", "redis", REPLICATED)
 # Faults that take a host off the network.
 OUTAGES: Final = (Kind.BLIP, Kind.POWER_CUT)
+ABSENCES: Final = (*OUTAGES, Kind.KILL_DRAY)  # those after which its daemons do not respond
 REPORT_DELAY_S: Final = 10.0  # how far a report may lag behind reality
 RECOVERY_S: Final = 30.0  # how long after its end a fault still excuses its effects
+
+
+def resolve_service(name: str) -> str:
+    """Return the name that a service had before any rename."""
+    return "db" if name in DATABASE_NAMES else name
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +102,10 @@ class Timeline:
         self._by_type = defaultdict(list)
         for record in records:
             self._by_type[type(record)].append(record)
-        self.containers = {start.container: Container(start) for start in self.all(Started)}
+        self.containers = {
+            start.container: Container(replace(start, service=resolve_service(start.service)))
+            for start in self.all(Started)
+        }
         for change in sorted(self.all(Health), key=lambda change: change.at):
             if container := self.containers.get(change.container):
                 container.health.append(change)

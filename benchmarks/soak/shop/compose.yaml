@@ -85,6 +85,7 @@ services:
     restart: unless-stopped
     labels: {shop.release: "${DB_RELEASE}"}
     secrets: [db_password]
+    environment: {PGDATA: /data/pg}
     volumes: ["pgdata:/data"]
     ports: ["5432:5432"]
     healthcheck:
@@ -104,6 +105,7 @@ services:
 
   cart:
     <<: *redis
+    labels: {shop.release: "${CART_RELEASE}"}
     volumes: ["cartdata:/data"]
     ports: ["6380:6379"]
     x-dray: {volume_loss: 1m}

@@ -12,23 +12,28 @@ from benchmarks.soak import history
 from benchmarks.soak.checker import check, summarize
 from benchmarks.soak.history import (
     Command,
+    DataRevert,
     Exited,
     Failover,
     Failure,
     Health,
+    Interruption,
     Kind,
     Load,
     Operation,
+    Poll,
     Progress,
     Read,
     Record,
     Report,
     Run,
+    SetAside,
     Signalled,
     Started,
     Write,
 )
 from benchmarks.soak.plan import plan_lanes
+from benchmarks.soak.volumes import read_ledger
 
 HOSTS = [f"host{number}" for number in range(1, 6)]
 RUN = Run(100, 400, 420, HOSTS, HOSTS[:3], ["web-1"])
@@ -49,7 +54,7 @@ def start(at, slot, host, *, release="1", healthy=True, task="") -> list[Record]
     """Return the start of the container `SLOT@AT`, which is healthy a second later."""
     name, (service, number) = f"{slot}@{at}", slot.split(".")
     started = Started(at, name, host, service, int(number), task or name, release)
-    has_check = service in ("web", "nginx", "db", "redis", "cart")
+    has_check = service in ("web", "nginx", "db", "postgres", "redis", "cart")
     return [started, *([Health(at + 1, name, True)] if healthy and has_check else [])]
 
 
@@ -174,6 +179,58 @@ def fail_over(*, written_at, stated_s) -> list[Record]:
     ]
 
 
+def rename(*, gap_s) -> list[Record]:
+    """Rename the database; the old container exits at 201 s, the new one starts so much later."""
+    return [
+        Operation(Kind.RENAME_DATABASE, 190, 230, stops=["db"]),
+        *stop(200, "db.1@10"),
+        *start(201 + gap_s, "postgres.1", "host5"),
+    ]
+
+
+def scale_database(exit_code, output="") -> Command:
+    """Return a request for a second database server."""
+    arguments = ["scale", "db=2"]
+    return Command(Kind.DOUBLE_DATABASE, arguments, 200, 201, exit_code, output, refusal="pgdata")
+
+
+def revert_data(*, present, set_aside, is_reverted=True) -> list[Record]:
+    """Write key 21 before an `up` of the cart, 22 during it, 23 after it, and 24 after a revert."""
+    return [
+        Operation(Kind.REVERT_DATA, 190, 240, stops=["cart"]),
+        *(Write(at, "cart", key) for key, at in {21: 194, 22: 196, 23: 210, 24: 230}.items()),
+        *replace(200, "cart.1", gap_s=2, release="2"),
+        DataRevert(215, 205, "1"),
+        *([*stop(218, "cart.1@202"), *start(222, "cart.1", "host4")] if is_reverted else []),
+        *([SetAside(195, history.to_ranges(set_aside))] if set_aside else []),
+        Read(235, 236, "cart", history.to_ranges([*range(1, 21), *present])),
+    ]
+
+
+def interrupt(*polls, kind=Kind.INTERRUPT_MOVE, **result) -> list[Record]:
+    """Interrupt a command on the volume of the cart; a poll is the shown operation, or "done"."""
+    return [
+        Operation(kind, 190, 240, stops=["cart"]),
+        Command(kind, ["volume"], 190, 192.2, 130, interrupted=192),
+        *(
+            Poll(193 + index, "cartdata", "" if text == "done" else text, text == "done")
+            for index, text in enumerate(polls)
+        ),
+        Interruption(kind, 190, 230, "cartdata", **result),
+    ]
+
+
+def kill(kind, **fields) -> Operation:
+    """Kill processes on the cart's host, from 195 to 230 s."""
+    return Operation(kind, 195, 230, "host4", **fields)
+
+
+MOVED = {"service": "cart", "replicas": 1, "host": "host1"}
+MOVE = [*stop(200, "cart.1@10"), *start(205, "cart.1", "host1")]
+INTERRUPTED_UP = Interruption(Kind.INTERRUPT_DEPLOY, 190, 230, "", "web", 2, "2")
+LEADER_CHANGE = Operation(Kind.RESTART_DAEMON, 193, 196, "host1")
+
+
 # Name: the records that are added, and the rule that they break.
 VIOLATIONS = {
     "a failover loses more than it states": (fail_over(written_at=180, stated_s=15), "lost-write"),
@@ -279,10 +336,89 @@ VIOLATIONS = {
         [*replace(205, "web.1", gap_s=-5), up(1, "bad-2", may_fail=True, is_blocked=True)],
         "skipped-migration",
     ),
+    "a renamed database starts beside the old one": (rename(gap_s=-0.5), "two-writers"),
+    "a database starts beside its earlier container": (
+        [Operation(Kind.DEPLOY_DATABASE, 190, 230, stops=["db"]), *replace(200, "db.1", gap_s=0.5)],
+        "two-writers",
+    ),
+    "ps shows a renamed database that has no container": (
+        [Report("ps", 300, 301, 0, [{**ps(0).output[0], "service": "postgres"}])],
+        "wrong-ps",
+    ),
+    "explain fails for the database without a rename": (
+        [Report("explain", 200, 201, 1, "no such service", "db")],
+        "wrong-explain",
+    ),
+    "a second database server is accepted": ([scale_database(0)], "wrong-exit-code"),
+    "it is refused for another reason": ([scale_database(1, "no port")], "wrong-exit-code"),
+    "a move succeeds, and the service is elsewhere": (
+        [Command(Kind.INTERRUPT_MOVE, ["volume", "move"], 200, 210, 0, **MOVED)],
+        "wrong-exit-code",
+    ),
+    "a command ignores Ctrl-C": ([*ROLLOUT, up(0, interrupted=192)], "wrong-exit-code"),
+    "an interrupted command claims success": ([up(0, interrupted=229)], "wrong-exit-code"),
+    "an interrupted up stays half done": (
+        [INTERRUPTED_UP, *replace(205, "web.1", gap_s=-5, release="2")],
+        "unfinished-operation",
+    ),
+    "an interrupted move never ends, also after a leader change": (
+        [*interrupt("move", "move"), LEADER_CHANGE],
+        "unfinished-operation",
+    ),
+    "an interrupted move is dropped": (interrupt("move", "", ""), "unfinished-operation"),
+    "a moved volume's service stays behind": (
+        interrupt("move", "done", **MOVED),
+        "unfinished-operation",
+    ),
+    "a fault drops a revert": (
+        [*interrupt("revert", "", kind=Kind.INTERRUPT_REVERT), LEADER_CHANGE],
+        "unfinished-operation",
+    ),
+    "an interrupted revert rolls back only the service": (
+        [
+            *interrupt("", "", kind=Kind.INTERRUPT_REVERT, service="cart", release="0"),
+            *replace(200, "cart.1", gap_s=2, release="0"),
+        ],
+        "unfinished-operation",
+    ),
+    "the volume is not listed after Ctrl-C": (interrupt(), "unfinished-operation"),
+    "a move runs unseen": ([*interrupt("", "", "done", **MOVED), *MOVE], "hidden-operation"),
+    "a volume is busy at the end": ([Poll(415, "pgdata", "restore")], "no-recovery"),
+    "a killed fence stays away": ([kill(Kind.KILL_FENCE, succeeded=False)], "no-fence"),
+    "a killed fence stops the writer": (
+        [kill(Kind.KILL_FENCE), *replace(200, "cart.1", gap_s=5)],
+        "needless-stop",
+    ),
+    "a host without dray loses its volume": ([kill(Kind.KILL_DRAY), *MOVE], "needless-failover"),
+    "a host without dray breaks a database's connection": (
+        [Operation(Kind.KILL_DRAY, 195, 230, "host5"), BREAK],
+        "broken-connection",
+    ),
     "a slot runs twice": (start(200, "web.1", "host3"), "no-recovery"),
 }
 EXCUSED = {
     "nothing happens": [],
+    "a rename with one server at a time": [
+        *rename(gap_s=1),
+        Report("explain", 191, 192, 1, "no such service", "db"),
+    ],
+    "a second database server is refused": [scale_database(1, "shop/pgdata has a server")],
+    "an interrupted up that had not begun": [INTERRUPTED_UP, up(130, interrupted=229)],
+    "an interrupted up that finishes": [INTERRUPTED_UP, *ROLLOUT],
+    "an interrupted move that had not begun": interrupt("", "", "", **MOVED),
+    "another operation after a move that had not begun": interrupt("verification", "", **MOVED),
+    "an interrupted move that finishes": [*interrupt("", "move", "", "done", **MOVED), *MOVE],
+    "an interrupted move that a fault ends": [*interrupt("move", "", **MOVED), LEADER_CHANGE],
+    "an operation that ends during the recovery": [
+        Poll(410, "cartdata", "move"),
+        Poll(415, "cartdata", ""),
+    ],
+    "a killed fence that returns": [kill(Kind.KILL_FENCE)],
+    "a writer that is fenced where dray was killed": [
+        kill(Kind.KILL_DRAY),
+        *replace(231, "cart.1", gap_s=3),
+        ERROR_PAGE,
+    ],
     "a failover loses what it states": fail_over(written_at=190, stated_s=15),
     "a rolling update": [*ROLLOUT, up(0)],
     "a start and a stop that waited in a hung engine": resume_engine(stop_after_s=0.1),
@@ -332,6 +468,39 @@ def test_correct_behaviour_passes(name: str) -> None:
 
 
 @pytest.mark.parametrize(
+    ("present", "set_aside", "is_reverted", "rules"),
+    [
+        ([21, 24], [21, 22, 23], True, set()),
+        ([21, 22, 24], [21, 22, 23], True, set()),  # the snapshot is taken during the `up`
+        ([21, 22, 23, 24], [], False, set()),
+        ([24], [21, 22, 23], True, {"lost-write"}),
+        ([21], [21, 22, 23], True, {"lost-write"}),
+        ([21, 24], [21, 22], True, {"lost-write"}),
+        ([21, 24], [], True, {"lost-write"}),
+        ([21, 24], [], False, {"lost-write"}),
+        ([21, 22, 23, 24], [], True, {"data-not-reverted"}),
+    ],
+)
+def test_a_revert_sets_aside_exactly_the_writes_since_its_snapshot(
+    present, set_aside, is_reverted, rules
+) -> None:
+    """Earlier and later writes stay; those between go, and are in the volume that is kept."""
+    before = [item for item in sound_history() if item != Read(410, 411, "cart", [[1, 20]])]
+    records = revert_data(present=present, set_aside=set_aside, is_reverted=is_reverted)
+    last = dataclasses.replace(records[-1], start=410, end=411)
+    assert {violation.rule for violation in check([*before, *records, last])} == rules
+
+
+def test_keys_are_read_from_the_log_of_redis(tmp_path: Path) -> None:
+    """A command that the stop has cut off does not count."""
+    command = b"*3\r\n$4\r\nSADD\r\n$6\r\nledger\r\n$2\r\n%d\r\n"
+    (tmp_path / "appendonlydir").mkdir()
+    log = command % 17 + command % 18 + (command % 19)[:-3]
+    (tmp_path / "appendonlydir" / "appendonly.aof.1.incr.aof").write_bytes(log)
+    assert read_ledger(tmp_path) == [17, 18]
+
+
+@pytest.mark.parametrize(
     ("missing", "rule"),
     [
         *((kind, "vacuous") for kind in (Run, Write, Operation, Report)),
@@ -354,7 +523,8 @@ def test_overload_is_noted_but_excuses_nothing() -> None:
 
 def test_saved_history_gives_the_same_verdict(tmp_path: Path) -> None:
     """A history survives its file, also when the last line is cut off."""
-    records = [*sound_history(), *CRASH, ps(215), up(0), BREAK]
+    records = [*sound_history(), *CRASH, ps(215), up(0), BREAK, *interrupt("move")]
+    records += revert_data(present=[24], set_aside=[22])
     recorder = history.Recorder(tmp_path / "history.jsonl")
     for record in records:
         recorder.add(record)
@@ -368,11 +538,20 @@ def test_plan_follows_the_seed_and_deals_every_kind() -> None:
 
     def first_steps(seed, kinds):
         lanes = plan_lanes(seed, kinds).values()
-        return [step for lane in lanes for step in itertools.islice(lane, 10)]
+        return [step for lane in lanes for step in itertools.islice(lane, 18)]
 
     assert first_steps(1, set(Kind)) == first_steps(1, set(Kind)) != first_steps(2, set(Kind))
     assert {step.kind for step in first_steps(1, set(Kind))} == set(Kind)
     assert {step.kind for step in first_steps(1, {Kind.BLIP})} == {Kind.BLIP}
+
+
+def test_odd_seeds_begin_with_the_other_deck() -> None:
+    """Ten minutes are too short for all operations on the project."""
+
+    def first_kinds(seed):
+        return {step.kind for step in itertools.islice(plan_lanes(seed, set(Kind))["project"], 8)}
+
+    assert first_kinds(1).isdisjoint(first_kinds(2))
 
 
 def test_a_container_that_starts_again_after_a_power_cut_is_running():
