@@ -4,8 +4,8 @@
 
 The mutations are mutmut's, plus a disabled `if`, and swaps of min/max and any/all. The first run
 installs mutmut into .dev. The tests are collected once and traced once. Each mutant is then applied
-in the memory of a forked process, which runs the tests that cover its statement, fastest first,
-until one fails or the budget is spent. No source file is changed.
+in the memory of a forked process, which runs the tests that cover its statement, quick and varied
+ones first, until one fails or the budget is spent. No source file is changed.
 
 Read each survivor, and add a test for the rule that it breaks. A survivor may be false: a test
 beyond the budget or outside the group's directories may kill it, and values that were computed

@@ -169,13 +169,19 @@ class Runner:
         return tests, [name for name in sys.modules if name.startswith("dray.")]
 
     def _select_tests(self, source: Source, lines: range | None) -> list[str]:
-        """Return the fastest tests that run some lines; None: that use the module at all."""
+        """Return quick and varied tests that run some lines; None: that use the module at all."""
         covered = self._lines[source.module.__file__]
         tests = {test for test in covered if lines is None or not covered[test].isdisjoint(lines)}
         if lines is None:  # reading a constant runs no line, so add the tests beside these
             files = {self._items[test].path for test in tests}
             tests = {test for test in self._cpu_s if self._items[test].path in files}
-        ranked = sorted(tests, key=lambda test: (test not in covered, self._cpu_s[test]))
+        # Many quick cases that run the same lines must not use up the budget.
+        paths: Counter[frozenset[int]] = Counter()
+        repeats = {}
+        for test in sorted(tests, key=self._cpu_s.__getitem__):
+            paths[path := frozenset(covered.get(test, ()))] += 1
+            repeats[test] = paths[path]
+        ranked = sorted(repeats, key=lambda test: (test not in covered, repeats[test]))
         totals_s = itertools.accumulate(map(self._cpu_s.get, ranked))
         return ranked[: sum(total_s <= self._budget_s for total_s in totals_s)]
 
