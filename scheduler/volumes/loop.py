@@ -169,7 +169,8 @@ class ReplicationLoop:
             unreachable = self._lease_sync.list_unreachable(group.node_id)
             refusing = list(filter(self._lease_sync.error_of, unreachable))
             witnesses = leases.choose_witnesses(view, group, holders, unreachable, refusing)
-        if group.loss_max_s and not all(leases.is_armed(v.state.leases) for v in group.volumes):
+        wants_lease = group.loss_max_s and not promotion.explain_immovable(group)
+        if wants_lease and not all(leases.is_armed(v.state.leases) for v in group.volumes):
             health.unarmed_since_s = health.unarmed_since_s or now_s
         else:
             health.unarmed_since_s = None

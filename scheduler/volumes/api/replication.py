@@ -53,9 +53,10 @@ async def list_replicated(
         }
         running = filter(None, (volume.pin.running_operation for volume in group.volumes))
         activity = next((describe(item) for item in running if item.kind not in READING_KINDS), "")
+        checks = leader.term.health_of(group).image_checks if leader else {}
         volumes += [
             volume
-            for volume in describe_volumes(view, group, ages_s, activity)
+            for volume in describe_volumes(view, group, ages_s, activity, checks)
             if request.project in ("", volume.project)
         ]
     volumes.sort(key=lambda volume: (volume.project, volume.name))
