@@ -170,6 +170,8 @@ def _list_replica_problems(
             yield f"its replica on {name} is not updated: {holder.error}"
         elif reason := view.explain_ineligible(group, node_id):
             yield f"its replica could not be used: {reason}"
+        elif holder.is_synced and holder.error:  # a warning of the volume's node
+            yield holder.error
     others = [node for node in view.snapshot.nodes if node not in (group.node_id, *group.holders)]
     reasons = [view.explain_unsuitable(group, node) for node in others]
     is_settled = view.seconds_in_condition(group.node_id) > GRACE_S or all(
