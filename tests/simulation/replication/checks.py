@@ -255,8 +255,6 @@ class Checker:
         stored, holders = node.pool.snapshots[name], state.holders
         snapshots = [item for key, item in stored.items() if not key.startswith("release")]
         is_home, is_holder = node is self.home, node.node_id in holders
-        if len(snapshots) > (2 * len(holders) + bool(holders) if is_home else 3 * is_holder):
-            yield f"{node.name} has {len(snapshots)} snapshots"
         ages_s = [node.now_s() - s.dated_s for s in snapshots if s.lineage == lineage_of(pin)]
         if is_holder and min(ages_s, default=1e9) > self._world.interval_s + 10.0:
             yield f"{node.name} has no recent replica"
@@ -265,8 +263,13 @@ class Checker:
         # So does one that a failed move or restore could not remove.
         is_plain = not node.pool.volumes.get(name, Volume()).is_pooled
         has_failed = any(item.error for item in self.operations.values())
-        may_stay = (is_listed and not state.is_pooled) or (is_plain and (is_listed or has_failed))
+        is_set_aside = state.is_pooled and state.promotions and not is_plain  # by the clean-up
+        may_stay = (is_listed and not is_set_aside) or (is_plain and has_failed)
         if not is_home and name in node.pool.volumes and not may_stay:
             yield f"{node.name} has a replaced copy"
+        if not is_home and name in node.pool.volumes and may_stay:
+            snapshots = []  # they go with that copy
+        if len(snapshots) > (2 * len(holders) + bool(holders) if is_home else 3 * is_holder):
+            yield f"{node.name} has {len(snapshots)} snapshots"
         if len(node.keeper.report(0.0)) > len(self.pins):
             yield f"{node.name} has obsolete leases"
