@@ -90,12 +90,11 @@ class GroupHealth:
         holders: The rounds, by holder.
         image_checks: By holder.
         age_check_due_at_s: When the holders may next be asked, while its node is lost.
-        operation: The conversion, move or failover that was last tried; empty: none is due.
+        operation: The conversion or move that was last tried; empty: none is due.
         operation_problem: Why it did not happen.
         operation_due_at_s: When the next one may be tried.
         delay_after_stop_s: The last back-off of one that failed after stopping the services.
         unarmed_since_s: Since when it lacks the lease that a failover needs; None: it does not.
-        failed_takeovers: The holders that could not be promoted since all were last tried.
         lease_error: Why its node did not accept its leases.
     """
 
@@ -107,7 +106,6 @@ class GroupHealth:
     operation_due_at_s: float = 0.0
     delay_after_stop_s: float = 0.0
     unarmed_since_s: float | None = None
-    failed_takeovers: set[NodeId] = field(default_factory=set)
     lease_error: str = ""
 
     @property

@@ -33,7 +33,6 @@ from dray.units import format_duration
 __all__ = [
     "Takeover",
     "choose_takeover",
-    "describe_failed_move",
     "describe_failover",
     "describe_kept",
     "describe_move",
@@ -272,14 +271,6 @@ def describe_move(
     """Return the events of a planned move."""
     text = f"moved from {view.name_of(group.node_id)} to {view.name_of(node_id)}, without loss"
     return _describe(group, EventLevel.INFO, text, "volume moved", by)
-
-
-def describe_failed_move(
-    view: ClusterView, group: VolumeGroup, node_id: NodeId, error: Exception, by: str
-) -> list[EventDraft]:
-    """Return the events of a move that failed while its services were being stopped, or later."""
-    text = f"had its services stopped for a move to {view.name_of(node_id)}, which failed: {error}"
-    return _describe(group, EventLevel.WARNING, text, "volume move failed", by)
 
 
 def describe_kept(

@@ -590,6 +590,8 @@ def _describe_location(context: PlanningContext, pin: VolumePin) -> str:
     if pin.is_removed:
         return "whose current copy was removed"
     state = "down" if context.is_registered(pin.node_id) else "removed"
+    if state == "down" and (node := context.node_observation(pin.node_id)) and node.is_host_up:
+        state = "up without its dray daemon; its containers may still run"
     return f"which is on {pinned_node_name(context.snapshot, pin)} ({state})"
 
 
