@@ -158,3 +158,20 @@ def test_a_volume_is_listed_with_its_replicas():
         (with_pin(view, replication=None), "waiting for its conversion"),
     ):
         assert next(describe_volumes(item, group_of(item), {}, "")).activity == activity
+
+
+def test_a_new_holder_has_no_problem_yet():
+    """Nor does another problem of a volume count as a missing image."""
+    assert find_problem(MANUAL, group_of(MANUAL), GroupHealth(), 100.0) is None
+    view = with_state(protected(), problem="slow")
+    assert next(describe_volumes(view, group_of(view), {N2: 5.0}, "")).is_failover_armed
+
+
+def test_the_obstacle_names_a_missing_lease_or_conversion():
+    """Neither is the fault of a witness or a holder."""
+    for view, obstacle in (
+        (with_state(protected(), leases=()), "n1 has no write lease yet"),
+        (with_copies(protected(), 1), "its services also need shop/data, without a replica"),
+    ):
+        (volume,) = describe_volumes(view, group_of(view), {N2: 5.0}, "")
+        assert volume.failover_obstacle == obstacle

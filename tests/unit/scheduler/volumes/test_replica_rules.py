@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -46,6 +47,7 @@ from dray.scheduler.volumes.core.groups import (
 )
 from dray.scheduler.volumes.core.holders import choose_holders
 from dray.scheduler.volumes.core.promotion import Takeover
+from dray.scheduler.volumes.core.remains import with_remains
 from dray.views import PlannedAction, PlannedActionKind
 from tests.builders import a_slot, a_task, node_id, reserving
 from tests.unit.scheduler.volumes.test_core import LINEAGE, NOW_S, cluster, service
@@ -530,3 +532,95 @@ def test_the_replica_of_an_unknown_volume_stays_for_a_week():
     view, week_s = with_store(protected(), volume_pins={}), 7 * 86_400.0
     assert [clean_up(view, N2, age_s=s) for s in (week_s, week_s + 1)] == [[], [PRUNE]]
     assert clean_up(view, N2, "0-removed", is_writable=True) == []
+
+
+# ---- groups of several volumes
+
+
+def test_one_volume_decides_for_its_whole_group():
+    """If it is gone, is being reverted, or has no replica."""
+    view = cluster(service(sources=("data", "wal")))
+    gone = with_node(view, N1, volumes=frozenset({"shop_wal"}), has_reported_all_volumes=True)
+    assert promotion.is_copy_lost(gone, PAIR)
+    reverting = with_pin(view, replication=VolumeReplication(True, reverting_to="s"))
+    assert "reverted" in promotion.explain_busy(reverting, group_of(reverting))
+    plain, reports = with_pin(view, replication=None), {N2: report(data="a", wal="a")}
+    refusal = promotion.choose_takeover(plain, group_of(plain), [N2], reports, 0.0)
+    assert "also need shop/data" in refusal
+
+
+def test_no_failover_leaves_other_data_behind():
+    """Also anonymous data that the node has reported, but that is not stored yet."""
+    anonymous = lose(protected(), anonymous_data=frozenset({(DB.slot, "/pg")}))
+    for view in (lose(protected(service(sources=("data", "cache")))), anonymous):
+        assert not promotion.is_failover_due(view, group_of(view))
+        assert "replica" in take_over(view, 0.0, n2=1.0)
+
+
+def test_the_replica_of_a_removed_node_has_a_known_loss():
+    """The lease alone bounds it."""
+    assert take_over(remove(protected(), N1), 2.0, n2=9.0).loss_max_s == 7.0
+
+
+@pytest.mark.parametrize(
+    ("changes", "target"),
+    [
+        ({}, N2),
+        ({"is_with_data": False}, None),
+        ({"has_data_arrived": True}, None),
+        ({"slot": a_slot(1, "web")}, None),
+        ({"from_node": N3}, None),
+    ],
+)
+def test_rebalancing_moves_a_group_only_for_a_pending_move_of_its_service(changes, target):
+    """And only from the node that the move was planned for."""
+    fields = {"slot": DB.slot, "from_node": N1, "to_node": N2}
+    move = SimpleNamespace(**{**fields, "is_with_data": True, "has_data_arrived": False, **changes})
+    view = with_store(protected(), moves=SimpleNamespace(run=SimpleNamespace(moves=[move])))
+    assert promotion.find_rebalancing_target(view, group_of(view)) == target
+    assert promotion.find_rebalancing_target(protected(), group_of(view)) is None
+
+
+def test_every_group_is_found():
+    """Also after one of several volumes, and by a drain after one that stays."""
+    view = cluster(service("log", ("data", "wal")), service(sources=("zone",)), tasks={2: [DB]})
+    pins, state = view.snapshot.volume_pins, VolumeReplication(True, (N3,))
+    last = VolumePin("shop", "shop_zone", N2, is_made=True, replication=state)
+    view = declare(
+        with_store(drain(view, N2), volume_pins={**pins, VolumeKey("shop", "shop_zone"): last}),
+        *view.snapshot.projects["shop"].spec.volumes,
+        VolumeSpec("zone", "shop_zone", copies=2),
+    )
+    assert [len(group.volumes) for group in list_groups(view.snapshot)] == [2, 1]
+    assert [move.slot for move in list_drain_moves(view)] == [DB.slot]
+
+
+def test_a_holder_that_has_not_reported_is_not_known_to_be_ineligible():
+    """It stays."""
+    unseen = replace(WIDE, observed=remove(WIDE, N3).observed)
+    for view in (unseen, with_node(WIDE, N3, info=None)):
+        assert choose(view, "3") == "3"
+
+
+def test_a_host_is_remembered_as_up_until_its_node_connects():
+    """A new leader, which has no probes yet, does not erase that."""
+    view = silence(with_state(protected(), has_host_outlived_daemon=True))
+    group = group_of(view)
+    assert with_remains(view, group, group.volumes[0].state).has_host_outlived_daemon
+
+
+def test_the_anonymous_files_of_every_replica_count():
+    """Also those of a stopped service's first one."""
+    for replicas, slot in ((2, 2), (0, 1)):
+        data = frozenset({(a_slot(slot, "db"), "/pg")})
+        view = with_node(protected(service(replicas=replicas)), N1, anonymous_data=data)
+        assert "/pg" in promotion.explain_anonymous_data(group_of(view), view)
+
+
+def test_a_replica_is_a_remnant_if_its_volume_has_started_empty():
+    """A writable copy is not a replica."""
+    pin = replace(protected().snapshot.volume_pins[DATA], generation=2, replication=None)
+    (stored,) = report(data="a b").volumes
+    assert snapshots.find_only_remnant(pin, stored).snapshot_id == "b"
+    for other in (replace(stored, is_writable=True), replace(stored, snapshots=())):
+        assert snapshots.find_only_remnant(pin, other) is None

@@ -8,23 +8,24 @@ import pytest
 
 from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaReport
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
-from dray.model import SlotKey, VolumeSpec
+from dray.model import JobRun, ServiceKey, SlotKey, VolumeSpec
 from dray.scheduler.api.writes.core import projects
 from dray.scheduler.api.writes.core.draft import Draft
 from dray.scheduler.store.core.backup_records import BackupStatus
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import volume_key
+from dray.scheduler.store.core.keys import project_key, volume_key
 from dray.scheduler.store.core.records import VolumeCopy, VolumePin
 from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Compare, CompareField, Put
+from dray.scheduler.volumes.backups.core.restore_plan import describe_destination
 from dray.scheduler.volumes.backups.core.volumes import find_policy_volume
 from dray.scheduler.volumes.core import forks, moves, recovery, releases
 from dray.scheduler.volumes.core.groups import lineage_of, list_groups
 from dray.scheduler.volumes.core.mounts import with_running_operation
 from dray.scheduler.volumes.core.operations import Kind, Step, VolumeBusy
 from dray.views import RecoverVolumeResponse, RunHistory, StoredVolume
-from tests.builders import a_task, node_id
+from tests.builders import a_record, a_service, a_task, node_id
 from tests.unit.dray.compose.test_export import load_project
 from tests.unit.scheduler.api.test_ownership import call_as
 from tests.unit.scheduler.volumes.test_core import LINEAGE, cluster, service
@@ -48,7 +49,12 @@ from tests.unit.scheduler.volumes.test_protection import (
     with_record,
     with_state,
 )
-from tests.unit.scheduler.volumes.test_replica_rules import IN_ZONE_A, declare, remove
+from tests.unit.scheduler.volumes.test_replica_rules import (
+    IN_ZONE_A,
+    declare,
+    remove,
+    with_extensions,
+)
 
 CALL = replace(call_as(""), now_unix_s=50.0)
 STALE = with_pin(SINGLE, generation=2, stale_copies=(VolumeCopy(N2, "n2", 1, True),))
@@ -443,3 +449,44 @@ def test_a_revert_does_not_wait_for_lost_nodes_or_other_projects():
     assert releases.find_blocking_service(with_tasks(view, {2: [ours]}), group) == "gone"
     assert releases.find_blocking_service(lose(with_tasks(view, {2: [ours]}), N2), group) == ""
     assert releases.find_blocking_service(with_tasks(view, {2: [theirs]}), group) == ""
+
+
+def test_nothing_is_written_to_a_project_that_cannot_be_read():
+    """Its declarations are unknown."""
+    view = with_store(lose(SINGLE), damaged={project_key("shop"): "truncated"})
+    snapshot, volume = view.snapshot, find_policy_volume(view.snapshot, "shop", "data")
+    for write in (
+        lambda: recover(view),
+        lambda: moves.check_move(snapshot, {}, DATA, N2),
+        lambda: describe_destination(snapshot, volume, may_be_undeclared=True),
+    ):
+        with pytest.raises(FailedPrecondition, match="cannot be read"):
+            write()
+
+
+def test_a_fork_on_the_volumes_own_node_is_its_new_origin():
+    """No replica from before it is promoted."""
+    pin = forks.build_fork_pin(protected(), DATA, VolumeSpec("data", "shop_data"), N1, "s")
+    assert lineage_of(pin) == "2-s"
+
+
+@pytest.mark.parametrize(
+    ("project", "job", "is_refused"),
+    [
+        ("shop", "queue", True),
+        ("shop", "db", True),
+        ("shop", "other", False),
+        ("bank", "db", False),
+    ],
+)
+def test_a_run_of_an_affected_service_refuses_a_revert(project, job, is_refused):
+    """That of a service that is reverted, or that mounts the data."""
+    record = a_record(with_extensions(a_service("run"), run=JobRun(job, 1)), project=project)
+    services = {**SHOP.snapshot.services, ServiceKey(project, "run"): record}
+    tasks = {1: [DB, a_task(2, SlotKey(project, "run", 1))]}
+    view = with_tasks(with_store(SHOP, services=services), tasks)
+    if is_refused:
+        with pytest.raises(FailedPrecondition, match="the run shop/run would continue"):
+            revert(view)
+    else:
+        assert revert(view).operations

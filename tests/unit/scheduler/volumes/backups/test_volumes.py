@@ -7,20 +7,21 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
-from dray.model import Fault, FaultKind, VolumeSpec
+from dray.model import Fault, FaultKind, ServiceKey, VolumeSpec
 from dray.scheduler.api.writes.core import projects
 from dray.scheduler.store.core.records import VolumeCopy
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.volumes.backups.core import restore_plan, volumes
 from dray.scheduler.volumes.core.groups import lineage_of
 from dray.views import VolumeTarget
-from tests.builders import a_slot, a_task
+from tests.builders import a_record, a_slot, a_task
 from tests.unit.dray.compose.test_export import load_project
 from tests.unit.scheduler.api.test_ownership import call_as
 from tests.unit.scheduler.volumes.test_core import NOW_S, cluster
 from tests.unit.scheduler.volumes.test_operation_facts import pause, silence, with_store, with_tasks
 from tests.unit.scheduler.volumes.test_operation_rules import POOLED
 from tests.unit.scheduler.volumes.test_protection import N1, N2, N3, lose, with_node, with_record
+from tests.unit.scheduler.volumes.test_rival_writers import db
 from tests.unit.scheduler.volumes.test_user_writes import add_pins, on, with_pins
 
 FILE = """
@@ -291,3 +292,18 @@ def test_a_restore_does_not_replace_a_copy_on_which_a_task_has_started():
         with_pins(SHOP, replace(POOLED, volume="pg")), PG, N1, "r"
     )
     assert (lineage_of(pin), pin.since_unix_s) == ("2-r", NOW_S)
+
+
+def test_a_templated_directory_does_not_let_a_restore_leave_it():
+    """A placeholder matches any text."""
+    spec = db(source="/srv/{{.Node.Hostname}}")
+    view = with_store(EMPTY, services={ServiceKey("shop", "db"): a_record(spec)})
+    assert describe("/srv/n1", view).name == "/srv/n1"
+    with pytest.raises(NotFound):
+        describe("/srv/..", view)
+
+
+def test_another_projects_policy_is_never_taken_for_a_volumes_own():
+    """Both have the same key."""
+    volume = volumes.find_policy_volume(SHOP.snapshot, "bank", "data")
+    assert (volume.key, volume.policy.target) == (VolumeKey("bank", "bank_data"), "")
