@@ -12,7 +12,11 @@ import h11
 
 from dray.clock import Clock
 from dray.docker_api.cluster import CachedCluster
-from dray.docker_api.core.container_names import add_dray_name_filters
+from dray.docker_api.core.container_names import (
+    add_dray_name_filters,
+    drop_keepers,
+    may_list_keepers,
+)
 from dray.docker_api.core.http_status import get_http_status
 from dray.docker_api.core.routes import ClusterEndpoint, Route, route_request
 from dray.docker_api.engine import EngineProxy
@@ -22,7 +26,7 @@ from dray.docker_api.guarded_engine import GuardedEngine
 from dray.docker_api.incoming import CHUNK_BYTES, IncomingRequest
 from dray.docker_api.logs import LogHandlers
 from dray.docker_api.reads import ReadHandlers
-from dray.docker_api.replies import HandlerResult, Reply, StreamReply, error_reply
+from dray.docker_api.replies import HandlerResult, Reply, StreamReply, error_reply, json_reply
 from dray.docker_api.writes import WriteHandlers
 from dray.errors import DrayError, PermissionDenied
 from dray.views import EngineAccess
@@ -196,7 +200,11 @@ class DockerApi:
                 raise PermissionDenied("this socket is read-only")
             if target.endpoint is None and not target.unsupported_hint:
                 request.change_uri(add_dray_name_filters(request.uri))
-                return await self._engine.proxy_request(request, reader, writer)
+                if self._engine.is_hidden or not may_list_keepers(request.method, request.uri):
+                    return await self._engine.proxy_request(request, reader, writer)
+                await request.read_body(reader, writer)
+                reply = await self._list_containers(request.uri)
+                return await _send_response(reply, request, reader, writer)
             body = await request.read_body(reader, writer)
             response = await self._dispatch(
                 target, body, request.headers.get("x-registry-auth", "")
@@ -206,6 +214,12 @@ class DockerApi:
         except DrayError as error:
             response = _error_response(error)
         return await _send_response(response, request, reader, writer)
+
+    async def _list_containers(self, uri: str) -> Reply:
+        reply = await self._engine.request("GET", uri)
+        if reply.status != 200:
+            return Reply(reply.body, reply.status)
+        return json_reply(drop_keepers(reply.json() or []))
 
     async def _dispatch(self, target: Route, body: bytes, auth: str) -> HandlerResult:
         if target.endpoint is None:

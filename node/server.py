@@ -101,7 +101,6 @@ from dray.node.runtime.docker.logins import read_node_login
 from dray.node.runtime.interface import Runtime, VolumeRequest
 from dray.node.settings import NodeSettings
 from dray.node.upgrades import NodeUpgrader
-from dray.node.volumes.keeping import keep_unused_volumes
 from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
 from dray.node.volumes.pool.runtime import PoolRuntime
 from dray.node.volumes.pool.store import ReplicaStore
@@ -547,8 +546,7 @@ class _Node:
         await self._gossip.run()
 
     async def _keep_unused_volumes(self) -> None:
-        base, cluster_id = self._base, self._config.record.cluster_id
-        await keep_unused_volumes(base.runtime, cluster_id, self._agent.volumes_changed, base.log)
+        await self._agent.volume_keeping.run(self._config.record.cluster_id)
 
     async def _run_upgrades(self) -> None:
         def is_ready() -> bool:

@@ -2,20 +2,23 @@
 
 Swarm names a container `shop_web.1.TASK`, dray `dray-shop-web-1-TASK-ATTEMPT`. The engine treats
 each name filter as a regular expression and lists the containers that match any of them.
+
+Also drops the containers that only keep volumes from being pruned, which Swarm does not have.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from typing import Final
+from typing import Any, Final
 from urllib.parse import parse_qsl, urlencode
 
 from dray.docker_api.core.entries import parse_filters
 from dray.errors import InvalidRequest
+from dray.node.runtime.docker.core.storage import KEEPER_LABEL
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
-__all__ = ["add_dray_name_filters"]
+__all__ = ["add_dray_name_filters", "drop_keepers", "may_list_keepers"]
 
 _CONTAINER_LIST_PATH: Final = re.compile(r"(?:/v[0-9.]+)?/containers/json")
 _SIMPLE_NAME_FILTER: Final = re.compile(r"(?P<start>\^?/?)(?P<name>(?:[A-Za-z0-9_.-]|\\\.){1,255})")
@@ -43,6 +46,22 @@ def add_dray_name_filters(uri: str) -> str:
         {key: dict.fromkeys(sorted(extended[key]), True) for key in extended}
     )
     return f"{path}?{urlencode(query)}"
+
+
+def may_list_keepers(method: str, uri: str) -> bool:
+    """Return whether a request may list containers that do not run."""
+    path, _, text = uri.partition("?")
+    if method != "GET" or not _CONTAINER_LIST_PATH.fullmatch(path):
+        return False
+    query = dict(parse_qsl(text))
+    is_all = query.get("all", "0").lower() not in ("0", "false")
+    is_last = query.get("limit", "0") not in ("0", "-1")
+    return is_all or is_last or "created" in query.get("filters", "")
+
+
+def drop_keepers(containers: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return a container list without the keepers of volumes."""
+    return [entry for entry in containers if KEEPER_LABEL not in (entry.get("Labels") or {})]
 
 
 def _translate_name_filter(name_filter: str) -> str:

@@ -76,6 +76,7 @@ __all__ = [
     "IngressCertificate",
     "IngressConfig",
     "IngressTarget",
+    "KeptVolumeReport",
     "MembersQuery",
     "MetricsQuery",
     "NodeConfig",
@@ -90,6 +91,7 @@ __all__ = [
     "Refused",
     "RefusedReason",
     "Rejoin",
+    "ReleaseVolumes",
     "RemoveOrphans",
     "RemoveVolumes",
     "RequestReport",
@@ -289,6 +291,14 @@ class VolumeReport:
 
 
 @dataclass(frozen=True, slots=True)
+class KeptVolumeReport:
+    """The volumes that the node protects from `docker volume prune`, and those it has released."""
+
+    kept: tuple[NodeVolume, ...] = ()
+    released: tuple[NodeVolume, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class GrantClaim:
     """A lease claim for a singleton task; `is_held`: the task has an unexpired lease."""
 
@@ -320,6 +330,7 @@ Up: TypeAlias = (
     | AssignmentResult
     | OrphanReport
     | VolumeReport
+    | KeptVolumeReport
     | GrantRequest
     | RequestReport
     | EncryptionReport
@@ -468,6 +479,13 @@ class RemoveVolumes:
 
 
 @dataclass(frozen=True, slots=True)
+class ReleaseVolumes:
+    """All volumes of the node that no deployed project has; it protects the others."""
+
+    names: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Rejoin:
     """Tells the node to rejoin its cluster, which is switching to certificates."""
 
@@ -559,6 +577,7 @@ Down: TypeAlias = (
     | Resync
     | RemoveOrphans
     | RemoveVolumes
+    | ReleaseVolumes
     | Rejoin
     | IngressConfig
     | GrantReply

@@ -93,6 +93,7 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
 )
 from dray.node.volumes.capture import PauseRegistry
+from dray.node.volumes.keeping import VolumeKeeping
 from dray.views import LogQuery
 
 __all__ = ["ADOPTION_WAIT_S", "Agent", "AgentDependencies", "AgentSettings"]
@@ -173,6 +174,9 @@ class Agent:
         self.volume_remover = VolumeRemover(
             parts.runtime, self.tasks, parts.log, self.volumes_changed.notify
         )
+        self.volume_keeping = VolumeKeeping(
+            parts.runtime, parts.disk.path, self.volumes_changed, parts.log
+        )
         self.data_directory = parts.disk.path
         self.pauses = PauseRegistry(parts.disk.path / "pauses", parts.clock, self._is_in_transition)
         self._excused_container_ids: set[str] = set()  # unhealthy only because of a pause
@@ -197,6 +201,7 @@ class Agent:
             parts.fetch_peer_image,
             self._write_leases,
             parts.prepare_volumes,
+            self.volume_keeping.mark_used,
         )
         self.singletons = SingletonLeaseManager(
             self.tasks, parts.singleton_guard, self.get_attempt_spec, parts.clock, parts.log

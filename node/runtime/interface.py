@@ -874,8 +874,22 @@ class Runtime(Protocol):
         """
         ...
 
-    async def keep_unused_volumes(self, cluster_id: ClusterId) -> None:
-        """Like `keep_mounted_volumes`, for the cluster's volumes that no container has."""
+    async def keep_unused_volumes(
+        self, cluster_id: ClusterId, external: Collection[str] = ()
+    ) -> None:
+        """Like `keep_mounted_volumes`, for the cluster's and these, if no container has them."""
+        ...
+
+    async def release_volumes(self, cluster_id: ClusterId, names: Collection[str]) -> None:
+        """End the protection of these volumes, and give them none until the next call.
+
+        Raises:
+            FailedPrecondition: The engine refuses.
+        """
+        ...
+
+    async def list_task_volumes(self, cluster_id: ClusterId) -> frozenset[str]:
+        """Return the named volumes that the containers of tasks have, running or not."""
         ...
 
     async def release_kept_volumes(self, cluster_id: ClusterId) -> None:

@@ -47,6 +47,7 @@ from dray.scheduler.planning.reconcile import (
     VolumeRemoval,
     service_display_name,
 )
+from dray.scheduler.planning.reconcile.data.kept_volumes import VolumeReleases
 from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.events import (
@@ -192,6 +193,7 @@ class SchedulingLoop:
         self._planned_revision: StoreRevision | None = None
         self._tasks: TaskIndex | None = None
         self._volume_removal_sent_at_s: dict[VolumeRemoval, float] = {}
+        self._volume_releases = VolumeReleases()
         self._wake_at_unix_s: float | None = None
         epoch = f"{term.epoch.generation}/{term.epoch.create_revision}"
         self._unstored_events: list[EventDraft] = [leader_elected_event(leader_name, epoch)]
@@ -285,6 +287,9 @@ class SchedulingLoop:
             self._notes_by_subject = self._merge_notes(planned)
             self._planned_revision = planned.snapshot.revision
             self._tasks = self._dirty_projects.copy_task_index()
+            releases = self._volume_releases.update(snapshot, planned.observed, self._tasks)
+            for node_id, names in releases.items():
+                self._streams.release_volumes(node_id, names)
             timed = planned.plan.projects_with_wakeup
             self._dirty_projects.record_committed_round(
                 self._round_scope, planned.pending_slots, planned.deferred_projects, timed=timed

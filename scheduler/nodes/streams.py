@@ -27,6 +27,7 @@ from dray.cluster.node_messages import (
     Refused,
     RefusedReason,
     Rejoin,
+    ReleaseVolumes,
     RemoveOrphans,
     RemoveVolumes,
     Up,
@@ -382,6 +383,11 @@ class NodeStreams:
         link = self._connection_of(node_id)
         if link is not None:
             link.put(RemoveVolumes(project, names))
+
+    def release_volumes(self, node_id: NodeId, names: tuple[str, ...]) -> None:
+        """Tell a node which volumes need no protection; without a stream nothing is sent."""
+        if link := self._connection_of(node_id):
+            link.put(ReleaseVolumes(names))
 
     def send_rejoin(self, node_id: NodeId, message: Rejoin) -> bool:
         """Tell a node to join the cluster again; return whether it has a stream."""

@@ -610,8 +610,15 @@ class FakeRuntime:
     async def keep_mounted_volumes(self, container_id: str) -> None:
         """Do nothing: the fake engine prunes no volumes."""
 
-    async def keep_unused_volumes(self, cluster_id: ClusterId) -> None:
+    async def keep_unused_volumes(self, cluster_id: ClusterId, external=()) -> None:
         """Do nothing."""
+
+    async def release_volumes(self, cluster_id: ClusterId, names) -> None:
+        """Do nothing."""
+
+    async def list_task_volumes(self, cluster_id: ClusterId) -> frozenset[str]:
+        """Return none."""
+        return frozenset()
 
     async def release_kept_volumes(self, cluster_id: ClusterId) -> None:
         """Do nothing."""

@@ -252,6 +252,7 @@ class SessionRequest(_message.Message):
     REQUESTS_FIELD_NUMBER: _builtins.int
     ENCRYPTION_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
+    KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the node belongs to; empty only in the Hello of a node that has not joined
     one yet.
@@ -312,6 +313,10 @@ class SessionRequest(_message.Message):
     def upgrade(self) -> Global___UpgradeReport:
         """Its release, and its last step of an upgrade (wire_minor 13)."""
 
+    @_builtins.property
+    def kept_volumes(self) -> Global___KeptVolumeReport:
+        """Which volumes it protects from `docker volume prune`."""
+
     def __init__(
         self,
         *,
@@ -330,12 +335,13 @@ class SessionRequest(_message.Message):
         requests: Global___RequestReport | None = ...,
         encryption: Global___EncryptionReport | None = ...,
         upgrade: Global___UpgradeReport | None = ...,
+        kept_volumes: Global___KeptVolumeReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -898,6 +904,38 @@ class VolumeReport(_message.Message):
 Global___VolumeReport: _TypeAlias = VolumeReport  # noqa: Y015
 
 @_typing.final
+class KeptVolumeReport(_message.Message):
+    """The cluster's volumes on the node, and the external ones that its tasks have had. Sent whole, on
+    each new stream and when it changes. Of each only `project`, `key` and `name` are set.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEPT_FIELD_NUMBER: _builtins.int
+    RELEASED_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def kept(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
+        """Those that the node protects from `docker volume prune`."""
+
+    @_builtins.property
+    def released(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeVolume]:
+        """Those that it has released."""
+
+    def __init__(
+        self,
+        *,
+        kept: _abc.Iterable[Global___NodeVolume] | None = ...,
+        released: _abc.Iterable[Global___NodeVolume] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept", b"kept", "released", b"released"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___KeptVolumeReport: _TypeAlias = KeptVolumeReport  # noqa: Y015
+
+@_typing.final
 class NodeVolume(_message.Message):
     """One named volume."""
 
@@ -1085,6 +1123,30 @@ class SessionResponse(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
+    class ReleaseVolumes(_message.Message):
+        """The volumes of the node's `KeptVolumeReport` that no deployed project has. Whole each time, and
+        persisted: the node protects all others.
+        """
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        NAMES_FIELD_NUMBER: _builtins.int
+        @_builtins.property
+        def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+            """Names of Docker volumes."""
+
+        def __init__(
+            self,
+            *,
+            names: _abc.Iterable[_builtins.str] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["names", b"names"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
     class Rejoin(_message.Message):
         """Joins the cluster again, as `dray join` does, as soon as that scheduler answers."""
 
@@ -1153,6 +1215,7 @@ class SessionResponse(_message.Message):
     GRANTS_FIELD_NUMBER: _builtins.int
     INGRESS_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
+    RELEASE_VOLUMES_FIELD_NUMBER: _builtins.int
     SENT_UNIX_S_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the scheduler serves. A node of another one ends the stream."""
@@ -1226,6 +1289,10 @@ class SessionResponse(_message.Message):
     def upgrade(self) -> Global___UpgradeOrder:
         """Carry out a step of an upgrade (wire_minor 13)."""
 
+    @_builtins.property
+    def release_volumes(self) -> Global___SessionResponse.ReleaseVolumes:
+        """Which volumes need no protection; only sent to a node that sends `KeptVolumeReport`."""
+
     def __init__(
         self,
         *,
@@ -1246,13 +1313,14 @@ class SessionResponse(_message.Message):
         grants: Global___GrantReply | None = ...,
         ingress: Global___IngressConfig | None = ...,
         upgrade: Global___UpgradeOrder | None = ...,
+        release_volumes: Global___SessionResponse.ReleaseVolumes | None = ...,
         sent_unix_s: _builtins.float = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "cluster_id", b"cluster_id", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "sent_unix_s", b"sent_unix_s", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment", b"assignment", "cluster_id", b"cluster_id", "config", b"config", "epoch", b"epoch", "grants", b"grants", "ingress", b"ingress", "message", b"message", "not_leader", b"not_leader", "open_relay", b"open_relay", "ping", b"ping", "refused", b"refused", "rejoin", b"rejoin", "release_volumes", b"release_volumes", "remove_orphans", b"remove_orphans", "remove_volumes", b"remove_volumes", "resync", b"resync", "sent_unix_s", b"sent_unix_s", "specs", b"specs", "upgrade", b"upgrade", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "not_leader", "refused", "assignment", "specs", "ping", "config", "open_relay", "resync", "remove_orphans", "remove_volumes", "rejoin", "grants", "ingress", "upgrade"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "not_leader", "refused", "assignment", "specs", "ping", "config", "open_relay", "resync", "remove_orphans", "remove_volumes", "rejoin", "grants", "ingress", "upgrade", "release_volumes"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 

@@ -117,6 +117,7 @@ class StatusReporter:
                 self._report_faults,
                 self._report_probe_results,
                 self._report_volumes,
+                self._agent.volume_keeping.send_reports,
                 self._report_encryption,
                 self._send_lease_requests,
                 *self._other_loops,

@@ -38,6 +38,7 @@ from dray.cluster.node_messages import (
     Refused,
     RefusedReason,
     Rejoin,
+    ReleaseVolumes,
     RemoveOrphans,
     RemoveVolumes,
     Resync,
@@ -544,6 +545,8 @@ class Session:
                 await self._agent.remove_orphans(task_ids)
             case RemoveVolumes(project, names):
                 self._agent.volume_remover.enqueue_removal(project, names)
+            case ReleaseVolumes(names):
+                self._agent.volume_keeping.release(names)
             case GrantReply():
                 self._agent.singletons.apply_lease_reply(message)
             case Rejoin():

@@ -189,6 +189,7 @@ class TaskStepExecutor:
         peer_image: PeerImageFetcher | None = None,
         write_leases: WriteLeaseGate | None = None,
         prepare_volumes: VolumePreparer | None = None,
+        on_volumes_used: Callable[[list[str]], None] = lambda _: None,
     ) -> None:
         """Make the steps.
 
@@ -206,7 +207,9 @@ class TaskStepExecutor:
             peer_image: Fetches an image from another node; None: none is copied.
             write_leases: Those of replicated volumes; None: no volume is fenced.
             prepare_volumes: Creates replicated volumes; None: all are plain.
+            on_volumes_used: Called with the named volumes of each new container.
         """
+        self._on_volumes_used = on_volumes_used
         self._prepare_volumes = prepare_volumes
         self._write_leases = write_leases or WriteLeaseGate(NullFence())
         self._images = TaskImageProvider(runtime, contents, peer_image)
@@ -414,6 +417,8 @@ class TaskStepExecutor:
                 return refused
         if plan.to_create:
             self._on_volume_created()
+        if names := [*plan.required_names, *(request.name for request in plan.to_create)]:
+            self._on_volumes_used(names)
         return plan
 
     async def _attach_network(

@@ -727,9 +727,19 @@ class DockerRuntime:
         """Protect the volumes that outlive a task's container from `docker volume prune`."""
         await self._keepers.keep_mounted(container_id)
 
-    async def keep_unused_volumes(self, cluster_id: ClusterId) -> None:
-        """Protect the cluster's volumes that no container has from `docker volume prune`."""
-        await self._keepers.keep_unused(cluster_id)
+    async def keep_unused_volumes(
+        self, cluster_id: ClusterId, external: Collection[str] = ()
+    ) -> None:
+        """Protect the cluster's volumes and these, if no container has them, from pruning."""
+        await self._keepers.keep_unused(cluster_id, external)
+
+    async def release_volumes(self, cluster_id: ClusterId, names: Collection[str]) -> None:
+        """End the protection of these volumes, and give them none until the next call."""
+        await self._keepers.set_released(cluster_id, names)
+
+    async def list_task_volumes(self, cluster_id: ClusterId) -> frozenset[str]:
+        """Return the named volumes that the containers of tasks have, running or not."""
+        return await self._keepers.list_task_volumes(cluster_id)
 
     async def release_kept_volumes(self, cluster_id: ClusterId) -> None:
         """End the protection of all volumes that were kept for a cluster."""

@@ -2,7 +2,8 @@
 
 The engine prunes local volumes without options that no container has, and dray removes the
 containers of stopped tasks. Like a container that Compose has stopped, a keeper is removed by
-`docker container prune` and `docker system prune`; `keep_unused` creates it again.
+`docker container prune` and `docker system prune`; `keep_unused` creates it again. A volume that
+the leader has released gets none (`node/volumes/keeping.py`).
 
 Keepers lack the labels of tasks. Earlier releases take them for the helpers of a killed daemon,
 and remove them whenever they list volumes.
@@ -15,7 +16,7 @@ import contextlib
 import json
 import re
 import weakref
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from typing import Final
 
 from dray.errors import DrayError, FailedPrecondition
@@ -46,6 +47,7 @@ class VolumeKeepers:
     def __init__(self, client: EngineClient) -> None:
         """Store the client."""
         self._client = client
+        self._released: frozenset[str] = frozenset()
         self._locks: weakref.WeakValueDictionary[str, asyncio.Lock] = weakref.WeakValueDictionary()
 
     async def keep_mounted(self, container_id: str) -> None:
@@ -57,8 +59,8 @@ class VolumeKeepers:
         mounts = container.get("Mounts") or ()
         await self._keep_all([m["Name"] for m in mounts if m.get("Driver") == "local"], cluster_id)
 
-    async def keep_unused(self, cluster_id: str) -> None:
-        """Keep the cluster's volumes that no container has."""
+    async def keep_unused(self, cluster_id: str, external: Collection[str] = ()) -> None:
+        """Keep those of the cluster's volumes and of `external` that no container has."""
         filters = json.dumps({"dangling": ["true"], "driver": ["local"]})
         response = await self._client.call("GET", "/volumes", query={"filters": filters})
         unused = {entry["Name"]: entry for entry in response.get("Volumes") or ()}
@@ -68,12 +70,38 @@ class VolumeKeepers:
             if (entry.get("Labels") or {}).get(LABEL_VOLUME_CLUSTER) == cluster_id
             and not entry.get("Options")
         }
-        await self._keep_all(sorted(owned & unused.keys()), cluster_id)
+        names = (owned.union(external) & unused.keys()) - self._released
+        await self._keep_all(sorted(n for n in names if not unused[n].get("Options")), cluster_id)
+
+    async def set_released(self, cluster_id: str, names: Collection[str]) -> None:
+        """Remove the keepers of these volumes, and create none for them until the next call."""
+        self._released = frozenset(names)
+        if not names:
+            return
+        for lock in [lock for name in names if (lock := self._locks.get(name))]:
+            async with lock:  # its keeper is being created
+                pass
+        problem = ""
+        for entry in await self._list_containers(f"{KEEPER_LABEL}={cluster_id}"):
+            if not self._released.isdisjoint(m.get("Name") for m in entry.get("Mounts") or ()):
+                await self._remove(entry["Id"])
+                if await self._find("containers", entry["Id"], "/json"):
+                    problem = f"cannot remove container {entry['Names'][0].lstrip('/')}"
+        if problem:
+            raise FailedPrecondition(problem)
+
+    async def list_task_volumes(self, cluster_id: str) -> frozenset[str]:
+        """Return the named volumes that the containers of tasks have."""
+        return frozenset(
+            mount["Name"]
+            for entry in await self._list_containers(f"{LABEL_CLUSTER_ID}={cluster_id}")
+            for mount in entry.get("Mounts") or ()
+            if mount.get("Type") == "volume" and not _ANONYMOUS_NAME.fullmatch(mount["Name"])
+        )
 
     async def release_all(self, cluster_id: str) -> None:
         """Remove the cluster's keepers."""
-        query = {"all": "1", "filters": json.dumps({"label": [f"{KEEPER_LABEL}={cluster_id}"]})}
-        for entry in await self._client.call("GET", "/containers/json", query=query):
+        for entry in await self._list_containers(f"{KEEPER_LABEL}={cluster_id}"):
             await self._remove(entry["Id"])
 
     @contextlib.asynccontextmanager
@@ -102,7 +130,7 @@ class VolumeKeepers:
             raise FailedPrecondition(problem)
 
     async def _keep(self, name: str, cluster_id: str) -> None:
-        volume = await self._find("volumes", name)
+        volume = None if name in self._released else await self._find("volumes", name)
         if volume is None or volume["Driver"] != "local" or volume.get("Options"):
             return
         if await self._find("containers", _NAME_PREFIX + name, "/json"):
@@ -127,6 +155,11 @@ class VolumeKeepers:
         await self._client.call(
             "POST", "/containers/create", query=query, body=body, blames_request=True
         )
+
+    async def _list_containers(self, label: str) -> list[EngineJson]:
+        query = {"all": "1", "filters": json.dumps({"label": [label]})}
+        entries: list[EngineJson] = await self._client.call("GET", "/containers/json", query=query)
+        return entries
 
     async def _remove(self, container_id: str) -> None:
         with contextlib.suppress(EngineApiError):  # another client is removing it

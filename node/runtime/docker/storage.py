@@ -54,6 +54,7 @@ async def read_storage(client: EngineClient, *, with_sizes: bool) -> StorageAnsw
     )
     usage = await _read_disk_usage(client) if with_sizes else {}
     users = await _remove_stale_helpers(client, containers)
+    images = [image for image in images if image.get("RepoTags") != [f"{HELPER_IMAGE}:latest"]]
     return build_storage_report(images, volumes.get("Volumes") or (), users, usage)
 
 

@@ -27,6 +27,7 @@ from dray.cluster.node_messages import (
     GoodbyeKind,
     GrantRequest,
     Hello,
+    KeptVolumeReport,
     NodeVolume,
     OrphanReport,
     PullProgress,
@@ -150,6 +151,7 @@ class _NodeState:
     orphans: tuple[Orphan, ...] = ()
     volumes: dict[str, NodeVolume] = field(default_factory=dict)
     has_all_volumes: bool = False
+    kept_volumes: KeptVolumeReport | None = None
     pulls: tuple[PullProgress, ...] = ()
     decode_error: str = ""
     lease_granted_at_s: float = 0.0
@@ -184,6 +186,7 @@ class _NodeState:
                     name: (volume.project, volume.key) for name, volume in self.volumes.items()
                 },
                 has_reported_all_volumes=self.has_all_volumes,
+                kept_volumes=self.kept_volumes,
                 unreadable_report_error=self.decode_error,
                 assignment_rejection=self.assignment_refusal,
                 singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
@@ -258,6 +261,8 @@ class Observations:
         node.incarnation, node.info = hello.node.life, hello.node
         node.decode_error = ""
         node.goodbye = node.encryption = None
+        if node.kept_volumes is not None:  # it may have returned with an older release
+            node.kept_volumes = node.cached_observation = None
         node.is_catching_up = bool(node.tasks)
         self._lease_requested_at_s.pop(hello.node.node_id, None)
         self._forget_reporter(hello.node.node_id)
@@ -436,6 +441,9 @@ class Observations:
                 return False
             case VolumeReport():
                 return self._apply_volumes(node, message)
+            case KeptVolumeReport():
+                node.kept_volumes, node.cached_observation = message, None
+                return True
             case GrantRequest():
                 self._lease_requested_at_s.pop(node_id, None)
                 if message.claims:

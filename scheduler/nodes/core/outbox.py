@@ -2,8 +2,9 @@
 
 The latest assignment wins: it replaces an unsent one. Service revisions are sent once per stream,
 and again when one was changed in place; those that do not fit into a message together with the
-assignment go ahead of it. A configuration (of the node or its proxy), a request to resync or an
-order for an upgrade replaces an unsent one; the number of all other messages is limited.
+assignment go ahead of it. A configuration (of the node or its proxy), a request to resync, an
+order for an upgrade or a list of released volumes replaces an unsent one; the number of all other
+messages is limited.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from dray.cluster.node_messages import (
     Down,
     IngressConfig,
     NodeConfig,
+    ReleaseVolumes,
     Resync,
     SpecPush,
     Welcome,
@@ -51,7 +53,7 @@ class Outbox:
         Returns:
             False: there are `UNSENT_MESSAGES_MAX` already, since the node does not read.
         """
-        if isinstance(message, NodeConfig | IngressConfig | Resync | UpgradeOrder):
+        if isinstance(message, NodeConfig | IngressConfig | Resync | UpgradeOrder | ReleaseVolumes):
             self._messages = deque(
                 queued for queued in self._messages if type(queued) is not type(message)
             )

@@ -5,6 +5,9 @@ nodes remove its volumes first: those that it declares itself, that are not exte
 other project declares under the same name. Names with placeholders stand for any number of volumes:
 those that nodes have made for the same key of the project. A node that is away keeps the project
 until it has come back, or was removed for good.
+
+The record also stays until the connected nodes have released its volumes (`data/kept_volumes.py`),
+so that `docker volume rm` works as soon as it is gone.
 """
 
 from __future__ import annotations
@@ -27,6 +30,11 @@ from dray.scheduler.planning.reconcile.actions import (
     VolumeRemoval,
 )
 from dray.scheduler.planning.reconcile.data.copies import current_copy, is_copy_gone
+from dray.scheduler.planning.reconcile.data.kept_volumes import (
+    VolumeClaims,
+    find_claims,
+    list_releasing_nodes,
+)
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.templates.swarm import could_expand_to, has_placeholders
@@ -51,15 +59,17 @@ def plan_project_removals(context: PlanningContext) -> ProjectRemovals:
     """Plan the deletion of all removed projects that have no tasks left."""
     removals = ProjectRemovals()
     in_use: set[str] | None = None
+    claims: VolumeClaims | None = None
     for name, project in sorted(context.snapshot.projects.items()):
         if not project.is_removing:
             continue
         if in_use is None:  # computed once, and only if needed
             in_use = {key.project for key in (*context.assigned_tasks, *context.snapshot.services)}
+            claims = find_claims(context.snapshot, context.assigned_tasks)
         if name in in_use or name in context.corrupt_records.corrupt_key_by_project:
             continue
         error = call_catching_errors(
-            partial(_plan_project_removal, context, name, project, removals)
+            partial(_plan_project_removal, context, name, project, claims, removals)
         )
         if error is not None:
             removals.failures.append(PlanningFailure(name, error))
@@ -67,7 +77,11 @@ def plan_project_removals(context: PlanningContext) -> ProjectRemovals:
 
 
 def _plan_project_removal(
-    context: PlanningContext, name: str, project: ProjectRecord, removals: ProjectRemovals
+    context: PlanningContext,
+    name: str,
+    project: ProjectRecord,
+    claims: VolumeClaims | None,
+    removals: ProjectRemovals,
 ) -> None:
     pins = [pin for key, pin in context.snapshot.volume_pins.items() if key.project == name]
     templates = _volume_name_templates(project) if project.remove_volumes else {}
@@ -94,7 +108,14 @@ def _plan_project_removal(
         )
     if left:
         context.request_wakeup_at(context.now_unix_s + VOLUME_REMOVAL_RETRY_S)
-    elif not away:
+    elif away:
+        return
+    elif claims and (releasing := list(list_releasing_nodes(context.observed, project, claims))):
+        where = ", ".join(sorted(map(context.node_name, releasing)))
+        note = f"will be removed once its volumes are released on {where}"
+        removals.notes.append(StatusNote(name, note))
+        context.request_wakeup_at(context.now_unix_s + VOLUME_REMOVAL_RETRY_S)
+    else:
         changes: list[VerdictChange] = []
         for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
             is_doomed = _is_volume_to_be_removed(pin, doomed, templates)

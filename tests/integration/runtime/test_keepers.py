@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from unittest.mock import Mock
 
 import pytest
 
+from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition
 from dray.model import Mount, MountKind
+from dray.node.agent.tasks.task_table import ChangeSignal
 from dray.node.runtime.docker.keepers import VolumeKeepers
 from dray.node.runtime.interface import VolumeRequest
+from dray.node.volumes.keeping import VolumeKeeping
 from tests.contract.runtime.rig import DockerRig, created
 
 
@@ -83,3 +88,45 @@ async def test_a_keeper_never_creates_its_volume(rig: DockerRig, monkeypatch) ->
         with pytest.raises(FailedPrecondition):
             await runtime.keep_unused_volumes(rig.cluster_id)
         assert not await runtime.volume_exists(name)
+
+
+@contextlib.asynccontextmanager
+async def run_daemon(rig: DockerRig, directory):
+    """Yield the keeping of a new daemon, and a function that returns its next released volumes."""
+    reports = asyncio.Queue()
+
+    async def read_released() -> set[str]:
+        return {volume.name for volume in (await reports.get()).released}
+
+    async with rig.runtime() as runtime, asyncio.TaskGroup() as group:
+        keeping = VolumeKeeping(runtime, directory, ChangeSignal(), Mock(Logger))
+        loops = (keeping.run(rig.cluster_id), keeping.send_reports(reports.put))
+        tasks = [group.create_task(loop) for loop in loops]
+        yield keeping, read_released
+        for task in tasks:
+            task.cancel()
+
+
+async def test_only_released_volumes_are_free(rig: DockerRig, tmp_path) -> None:
+    """A restart changes nothing, and a volume that a task uses again is protected again."""
+    kept, freed, reused, external = (rig.name() for _ in range(4))
+    async with rig.runtime() as runtime:
+        for name in (kept, freed, reused, external):
+            labels = () if name == external else (("dray.cluster-id", rig.cluster_id),)
+            assert await runtime.ensure_volume(VolumeRequest(name, labels=labels)) is None
+    async with run_daemon(rig, tmp_path) as (keeping, read_released):
+        assert await read_released() == set()
+        keeping.mark_used([external])
+        for _ in range(2):  # the second report follows the whole first pass
+            keeping.release([freed, reused])
+            assert await read_released() == {freed, reused}
+        keepers = await asyncio.to_thread(rig.host.containers, with_ended=True)
+        assert {c.name for c in keepers} == {f"dray-keep-{kept}", f"dray-keep-{external}"}
+    await asyncio.to_thread(rig.host.docker.containers.prune)
+    async with run_daemon(rig, tmp_path) as (keeping, read_released):
+        assert await read_released() == {freed, reused}
+        keeping.mark_used([reused])
+        assert await read_released() == {freed}
+        keeping.release([freed])
+        assert await read_released() == {freed}
+        assert await prune(rig) == {kept, reused, external}

@@ -8,7 +8,11 @@ from urllib.parse import parse_qs, urlencode
 
 import pytest
 
-from dray.docker_api.core.container_names import add_dray_name_filters
+from dray.docker_api.core.container_names import (
+    add_dray_name_filters,
+    drop_keepers,
+    may_list_keepers,
+)
 from dray.model import SlotKey
 from dray.node.agent.core.container_request import format_attempt_container_name
 from tests.builders import task_id
@@ -71,3 +75,13 @@ def test_the_rest_of_the_query_stays() -> None:
 def test_anything_else_goes_on_as_it_came(uri: str) -> None:
     """Also what the engine will refuse."""
     assert add_dray_name_filters(uri) == uri
+
+
+def test_keepers_of_volumes_are_not_listed() -> None:
+    """Only lists that may have stopped containers are read; others pass unchanged."""
+    for query in ("all=1", "all=true&limit=-1", "limit=2", 'filters={"status":["created"]}'):
+        assert may_list_keepers("GET", f"/v1.41/containers/json?{query}")
+    for uri in ("/containers/json", "/containers/json?all=0&limit=-1", "/images/json?all=1"):
+        assert not may_list_keepers("GET", uri)
+    others = [{"Labels": None}, {"Labels": {"dray.project": "shop"}}]
+    assert drop_keepers([{"Labels": {"dray.volume-keeper": "c"}}, *others]) == others

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from dray.cluster.node_messages import KeptVolumeReport
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -59,6 +60,7 @@ class NodeObservation:
         is_host_up: While its daemon is gone: whether its kernel responds to a peer, so that its
             containers may run. None: no peer has probed it.
         host_silent_since_unix_s: Since when that kernel has not responded; 0: it does, or unknown.
+        kept_volumes: The volumes that it protects from pruning; None: it has not reported them.
     """
 
     condition: NodeCondition
@@ -83,6 +85,7 @@ class NodeObservation:
     anonymous_data: frozenset[tuple[SlotKey, str]] = frozenset()
     is_host_up: bool | None = None
     host_silent_since_unix_s: float = 0.0
+    kept_volumes: KeptVolumeReport | None = None
 
 
 @dataclass(frozen=True, slots=True)
