@@ -161,8 +161,7 @@ class SchedulingLoop:
             keys_max: The maximum number of assignments and pins in one transaction.
         """
         self._term = term
-        self._store = store
-        self._mirror = mirror
+        self._store, self._mirror = store, mirror
         self._streams = streams
         self._executor = executor
         self._id_factory = ids

@@ -48,7 +48,7 @@ async def test_a_request_arrives_as_it_was_sent(
 ) -> None:
     """Letter case, order and unknown headers stay; so does the answer."""
     head = (
-        b"GET /v1.41/containers/json?all=1 HTTP/1.1\r\nhOsT: x\r\nX-Registry-Auth: "
+        b"GET /v1.41/containers/json?size=1 HTTP/1.1\r\nhOsT: x\r\nX-Registry-Auth: "
         + b"a" * 100_000
         + b"\r\nX-Odd:   two  spaces \r\nConnection: close\r\n\r\n"
     )
