@@ -82,7 +82,7 @@ class Attempt:
         """
         group = find_group(self.term.list_groups(view.snapshot), key_of(self.pins[0]))
         if group is None:
-            raise FailedPrecondition("its project was changed meanwhile", hint="try again")
+            raise FailedPrecondition("its project was changed meanwhile", retryable=True)
         return group
 
     def show(self, progress: TransferProgress) -> None:
@@ -127,7 +127,7 @@ class Attempt:
             facts = gather_facts(view, term.list_groups(view.snapshot), pins, 0.0)
             if facts.obsolete or facts.user:
                 cause = facts.obsolete or f"{facts.user} has started on the volume meanwhile"
-                raise FailedPrecondition(cause)
+                raise FailedPrecondition(cause, retryable=True)  # the runner decides
             changed, events = build(view)
             next_record = enter_step(result(now), "") if is_last else advance(result(now))
             by_key = {key_of(pin): pin for pin in changed}

@@ -47,9 +47,10 @@ def record_failure(
     operation = pins[0].operation
     assert operation is not None
     ended, remains = abort(operation, error), describe_remains(operation)
-    if remains and ended.error is not None and not ended.error.hint:
-        ended = replace(ended, error=replace(ended.error, hint=remains))
-    changed = [with_operation(pin, ended) for pin in pins]
+    if ended.error is not None and remains:
+        hint = "; ".join(filter(None, (remains, ended.error.hint)))
+        ended = replace(ended, error=replace(ended.error, hint=hint))
+    changed = [with_operation(_without_revert(pin), ended) for pin in pins]
     if _defers_conversion(operation, error):
         changed = [_with_conversion_error(pin, str(error)) for pin in changed]
     # Backups have their own events, and what the leader merely tried becomes a problem.
@@ -69,6 +70,21 @@ def record_failure(
         EventDraft(EventKind.VOLUME, level, name, f"volume {name} {text}", reason, by=by)
         for name in names
     ]
+
+
+def _without_revert(pin: VolumePin) -> VolumePin:
+    """Return a pin with its lineage from before a revert, so that its replicas count again."""
+    state = pin.replication
+    if state is None or not pin.is_reverting or not state.promotions:
+        return pin
+    *earlier, replaced = state.promotions
+    origin = replaced.lineage.partition("-")[2]  # see `lineage_of`
+    return replace(
+        pin,
+        generation=replaced.generation,
+        since_unix_s=int(origin) / 1000 if not earlier and origin.isdecimal() else pin.since_unix_s,
+        replication=replace(state, promotions=tuple(earlier)),
+    )
 
 
 def _defers_conversion(operation: VolumeOperation, error: DrayError) -> bool:

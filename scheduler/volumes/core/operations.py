@@ -343,7 +343,7 @@ def choose_next_step(operation: VolumeOperation, facts: Facts) -> Decision:
     if operation.step not in {*STEPS.get(operation.kind, ()), *CLEANUP_STEPS}:
         return Wait("a later release of dray has started it")
     if facts.obsolete:
-        return Abort(FailedPrecondition(facts.obsolete))
+        return Abort(FailedPrecondition(facts.obsolete, retryable=True))
     if operation.kind == Kind.REVERT:
         return _choose_revert_step(operation, facts)
     if operation.kind in READING_KINDS:  # the step itself records why it fails

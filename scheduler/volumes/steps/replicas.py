@@ -118,11 +118,14 @@ async def _send_snapshot(attempt: Attempt) -> str:
 async def promote(attempt: Attempt) -> None:
     """Switch to the snapshot with the last changes."""
     node_id, operation = attempt.node_id, attempt.operation
-    await _switch(
-        attempt,
-        Takeover(node_id, PoolSnapshot(operation.snapshot_id), 0.0),
-        lambda view, group: promotion.describe_move(view, group, node_id, operation.by),
-    )
+
+    def describe(view: ClusterView, group: VolumeGroup) -> list[EventDraft]:
+        # An apply may have tied the services to their node since they were stopped.
+        if reason := promotion.explain_immovable(group) or view.explain_ineligible(group, node_id):
+            raise FailedPrecondition(f"{group.display_name} cannot move: {reason}")
+        return promotion.describe_move(view, group, node_id, operation.by)
+
+    await _switch(attempt, Takeover(node_id, PoolSnapshot(operation.snapshot_id), 0.0), describe)
 
 
 async def _switch(

@@ -6,11 +6,12 @@ A run ends only when the service runs again, fully replicated, and no operation 
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 
 import pytest
 
-from dray.scheduler.volumes.core import facts
+from dray.scheduler.volumes.core import facts, promotion
 from dray.scheduler.volumes.core.operations import STEPS, Kind, Step
 from dray.scheduler.volumes.steps import transfers
 from tests.simulation.replication import operations
@@ -78,6 +79,42 @@ def test_two_operations_at_once_end_well(first, second):
             lambda world, s=step: operations.overlap(world, SCENARIOS[first], SCENARIOS[second], s)
         )
         assert violations == []
+
+
+def test_a_cancelled_revert_can_fail_over():
+    """Its node is lost for good, and the replica has the only data."""
+
+    async def story(world):
+        await world.prepare()
+        leader, home = world.leaders[-1], world.checker.home
+        world.checker.on_step = lambda _: home.power_off()
+        leader.call(leader.api.revert(leader.api.new_write()))
+        await asyncio.sleep(30.0)
+        assert world.checker.pins["shop_data"].operation.problem == "n1 is down"
+        await leader.call(leader.api.cancel("data"))
+        await operations.faults.wait_for_takeover(world, 30.0)
+
+    assert play(story)[0] == []
+
+
+def test_a_move_ends_if_its_services_are_tied_to_their_node_meanwhile(monkeypatch):
+    """They would start without that other data."""
+
+    async def story(world):
+        def on_step(operation):
+            if operation.step == Step.SEND_LAST:
+                monkeypatch.setattr(promotion, "explain_immovable", lambda _: "a bind mount")
+
+        await world.prepare()
+        leader, home, world.checker.on_step = world.leaders[-1], world.checker.home, on_step
+        error = await leader.call(
+            leader.api.promote(leader.api.new_write(), node=world.other.node_id)
+        )
+        monkeypatch.undo()
+        await world.settle()
+        return str(error), world.checker.home is home
+
+    assert play(story) == ([], ("shop/data cannot move: a bind mount", True))
 
 
 async def skip(*_):
