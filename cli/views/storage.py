@@ -183,6 +183,8 @@ def _describe_users(volume: StoredVolume, nodes_by_mount: Mapping[tuple[str, str
 
 
 def _stale_copy_note(volume: StoredVolume) -> tuple[str, ...]:
+    if volume.is_stale and volume.operation:
+        return ("incoming copy",)
     generation = f" (generation {volume.generation})" if volume.generation else ""
     return (f"stale copy{generation}",) if volume.is_stale else ()
 

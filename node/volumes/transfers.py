@@ -170,6 +170,9 @@ class VolumeTransfers:
         with self.lock(target.name, is_exclusive=True):
             is_created = await self._ensure_volume(target, cluster_id)
             try:
+                if is_created:  # it may soon be the only copy, and no container has it
+                    with contextlib.suppress(DrayError):  # the periodic sweep reports it
+                        await self._runtime.keep_unused_volumes(cluster_id, ())
                 location = await self._locate_volume(target.name)
                 await self._replace_files(target.name, location, stage)
             except BaseException as error:

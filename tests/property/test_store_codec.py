@@ -29,6 +29,7 @@ from dray.scheduler.store.core import (
     alert_records,
     backup_records,
     keys,
+    operation_records,
     records,
     replication_records,
 )
@@ -76,7 +77,14 @@ def assignments(draw: st.DrawFn) -> Assignment:
 
 RECORD_MODULES = [
     module.__name__
-    for module in (records, alert_records, backup_records, replication_records, replication)
+    for module in (
+        records,
+        alert_records,
+        backup_records,
+        operation_records,
+        replication_records,
+        replication,
+    )
 ]
 
 
@@ -163,7 +171,12 @@ def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataOb
 
 def test_records_and_messages_mirror_each_other() -> None:
     """Every class of `records` has a message and the other way round."""
-    names = {*records.__all__, *backup_records.__all__, *replication_records.__all__}
+    names = {
+        *records.__all__,
+        *backup_records.__all__,
+        *replication_records.__all__,
+        *operation_records.__all__,
+    }
     names.update(alert_records.__all__)
     assert names == set(records_pb2.DESCRIPTOR.message_types_by_name)
 
