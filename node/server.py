@@ -503,6 +503,7 @@ class _Node:
         add("pool", self._base.pool.run)
         add("volume-changes", self._replicas.run)
         add("volume-keepers", self._keep_unused_volumes)
+        add("unfinished-copies", self._remove_unfinished_copies)
         if self._certificate_renewer is not None:
             add("certificate", self._certificate_renewer.run)
         add("machine", self._host_monitor.run)
@@ -547,6 +548,16 @@ class _Node:
 
     async def _keep_unused_volumes(self) -> None:
         await self._agent.volume_keeping.run(self._config.record.cluster_id)
+
+    async def _remove_unfinished_copies(self) -> None:
+        """Clean up once after a start, as soon as the engine responds."""
+        while True:
+            with contextlib.suppress(DrayError):
+                await self._relays.volume_transfers.remove_unfinished(
+                    self._config.record.cluster_id
+                )
+                await asyncio.Event().wait()
+            await self._base.clock.sleep(ADOPTION_WAIT_S)
 
     async def _run_upgrades(self) -> None:
         def is_ready() -> bool:

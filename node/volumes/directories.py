@@ -10,6 +10,7 @@ from dray.errors import FailedPrecondition, NotFound
 
 __all__ = [
     "ensure_replaceable_directory",
+    "is_unfinished",
     "list_staging_directories",
     "new_staging_path",
     "old_data_path",
@@ -95,9 +96,16 @@ def ensure_replaceable_directory(path: str) -> str:
     return directory
 
 
-def new_staging_path(directory: str) -> str:
+def new_staging_path(directory: str, *, is_new_volume: bool = False) -> str:
     """Return a new path for data that is not in use: unverified new data, or replaced old data."""
-    return f"{directory}.dray-staging-{secrets.token_hex(8)}"
+    return f"{directory}.dray-staging-{'new-' * is_new_volume}{secrets.token_hex(8)}"
+
+
+def is_unfinished(directory: str) -> bool:
+    """Return whether a volume was created for a copy that never arrived."""
+    prefix = f"{directory}.dray-staging-new-"
+    is_new = any(path.startswith(prefix) for path in list_staging_directories(directory))
+    return is_new and not os.listdir(directory)
 
 
 def old_data_path(directory: str) -> str:

@@ -15,11 +15,12 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.model import is_in_engine
 from dray.names import ClusterId
-from dray.node.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
+from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, LABEL_VOLUME_PROJECT, build_volume_request
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.directories import (
     ensure_replaceable_directory,
+    is_unfinished,
     list_staging_directories,
     new_staging_path,
     parse_userns_offset,
@@ -164,6 +165,26 @@ class VolumeTransfers:
             directory = await asyncio.to_thread(ensure_replaceable_directory, target.name)
             await self._replace_files(target.name, _VolumeLocation(directory), stage)
 
+    async def remove_unfinished(self, cluster_id: ClusterId) -> None:
+        """Remove the empty volumes that a crash in the middle of a move or restore has left.
+
+        They would pass for copies of the data.
+
+        Raises:
+            DrayError: The engine does not respond.
+        """
+        for volume in await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id)):
+            with (
+                contextlib.suppress(FailedPrecondition, NotFound, OSError),
+                self.lock(volume.name),
+            ):
+                location = await self._locate_volume(volume.name)
+                if await asyncio.to_thread(is_unfinished, location.directory):
+                    refused = await self._runtime.remove_volume(volume.name)
+                    self._log.warning(
+                        "unfinished copy found", volume=volume.name, removed=not refused
+                    )
+
     async def _replace_volume(
         self, target: VolumeTarget, cluster_id: ClusterId, stage: _Stage
     ) -> None:
@@ -174,7 +195,7 @@ class VolumeTransfers:
                     with contextlib.suppress(DrayError):  # the periodic sweep reports it
                         await self._runtime.keep_unused_volumes(cluster_id, ())
                 location = await self._locate_volume(target.name)
-                await self._replace_files(target.name, location, stage)
+                await self._replace_files(target.name, location, stage, is_new_volume=is_created)
             except BaseException as error:
                 # An empty volume would look like lost data.
                 if is_created:
@@ -184,10 +205,15 @@ class VolumeTransfers:
                             await self._runtime.remove_volume(target.name)
                 raise
 
-    async def _replace_files(self, name: str, location: _VolumeLocation, stage: _Stage) -> None:
+    async def _replace_files(
+        self, name: str, location: _VolumeLocation, stage: _Stage, *, is_new_volume: bool = False
+    ) -> None:
         await self.check_unused(name)
         await self._remove_staging_directories(location)
-        staging, is_staged = new_staging_path(location.directory), False
+        staging, is_staged = (
+            new_staging_path(location.directory, is_new_volume=is_new_volume),
+            False,
+        )
         try:
             await stage(location, staging)
             await self.check_unused(name)

@@ -279,6 +279,20 @@ def test_a_move_is_refused_if_the_target_cannot_store_something(cluster: Cluster
     assert not cluster.engines["n2"].volumes
 
 
+@pytest.mark.parametrize(
+    ("is_new", "has_arrived", "stays"),
+    [(True, False, False), (True, True, True), (False, False, True)],
+)
+def test_a_crash_leaves_no_empty_copy(cluster, is_new, has_arrived, stays) -> None:
+    """A volume that existed before stays, however empty it is."""
+    _move(cluster)
+    Path(new_staging_path(str(cluster.second), is_new_volume=is_new)).mkdir()
+    if not has_arrived:
+        (cluster.second / "old").unlink()
+    asyncio.run(cluster.transfers["n2"].remove_unfinished(CLUSTER_ID))
+    assert bool(cluster.engines["n2"].volumes) == stays
+
+
 def test_a_move_compares_the_file_systems(cluster: Cluster) -> None:
     """A difference that no archive has seen refuses it."""
     cluster.before_manifest = lambda: [os.utime(path) for path in cluster.second.iterdir()]
