@@ -14,6 +14,7 @@ from dray.errors import DrayError, ErrorCode
 from dray.restic.location import LocationKind
 
 __all__ = [
+    "DAMAGE_TEXT",
     "PERMANENT_FAILURES",
     "Failure",
     "build_error",
@@ -22,6 +23,8 @@ __all__ = [
     "has_failure",
     "summarize_output",
 ]
+
+DAMAGE_TEXT: Final = "has damaged or missing data"
 
 _DETAIL_CHARACTERS_MAX: Final = 300
 
@@ -206,7 +209,7 @@ def _describe_failure(failure: Failure, detail: str, url: str) -> tuple[ErrorCod
         ),
         Failure.DAMAGED: (
             ErrorCode.DATA_LOSS,
-            f"the repository at {url} has damaged or missing data: {detail}",
+            f"the repository at {url} {DAMAGE_TEXT}: {detail}",
             "try another backup, and run `restic check --read-data` on the repository",
         ),
         Failure.UNREADABLE: (

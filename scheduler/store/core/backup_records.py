@@ -51,6 +51,7 @@ class BackupStatus:
         verified_backup_id: The backup that last passed a verification; empty: none, or unknown.
         doubted_since_unix_s: While verifications fail: when the first backup that failed one
             began; else 0.
+        label: The name under which its backups are tagged; empty: unknown.
     """
 
     project: str
@@ -63,3 +64,4 @@ class BackupStatus:
     shrinkage: str = ""
     verified_backup_id: str = ""
     doubted_since_unix_s: float = 0.0
+    label: str = ""

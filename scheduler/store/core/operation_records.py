@@ -34,7 +34,7 @@ class VolumeOperation:
         is_automatic: The leader has started it.
         node_id: The node that gets the data.
         label: Restore, fork: the name in commands of the volume that is written.
-        source: Fork: PROJECT/VOLUME of the volume that is copied.
+        source: Restore, fork: PROJECT/VOLUME of the volume whose data is read.
         backup: The backup target, and the backup that is read.
         discards_old_data: Restore: the data that is replaced is not backed up.
         snapshot_id: Move: the snapshot with the last changes.

@@ -801,7 +801,7 @@ class VolumeOperation(_message.Message):
     label: _builtins.str
     """Restore, fork: the name in commands of the volume that is written."""
     source: _builtins.str
-    """Fork: PROJECT/VOLUME of the volume that is copied."""
+    """Restore, fork: PROJECT/VOLUME of the volume whose data is read."""
     discards_old_data: _builtins.bool
     """Restore: the data that is replaced is not backed up."""
     snapshot_id: _builtins.str
@@ -2185,6 +2185,7 @@ class BackupStatus(_message.Message):
     SHRINKAGE_FIELD_NUMBER: _builtins.int
     VERIFIED_BACKUP_ID_FIELD_NUMBER: _builtins.int
     DOUBTED_SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    LABEL_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -2201,6 +2202,8 @@ class BackupStatus(_message.Message):
     """The backup that last passed a verification; empty: none, or it is not known."""
     doubted_since_unix_s: _builtins.float
     """While verifications fail: when the first backup that failed one began; else 0."""
+    label: _builtins.str
+    """The name under which its backups are tagged; empty: it is not known."""
     @_builtins.property
     def backups(self) -> _backup_pb2.RunHistory:
         """Its backups."""
@@ -2222,10 +2225,11 @@ class BackupStatus(_message.Message):
         shrinkage: _builtins.str = ...,
         verified_backup_id: _builtins.str = ...,
         doubted_since_unix_s: _builtins.float = ...,
+        label: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "verifications", b"verifications"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "doubted_since_unix_s", b"doubted_since_unix_s", "label", b"label", "project", b"project", "shrinkage", b"shrinkage", "since_unix_s", b"since_unix_s", "url", b"url", "verifications", b"verifications", "verified_backup_id", b"verified_backup_id", "volume", b"volume", "warning", b"warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -172,7 +172,8 @@ class VolumeBackupHandlers:
             kind=Kind.RESTORE,
             node_id=node.node_id,
             label=volume.label,
-            backup=BackupSelection(chosen.snapshot_id, target=target.name),
+            source=source.display_name,
+            backup=BackupSelection(chosen.snapshot_id, chosen.unix_s, target.name),
             discards_old_data=request.discards_old_data,
         )
         pin = volume.pin

@@ -139,6 +139,7 @@ class ResultStore:
                 volume.key.project, volume.key.volume, url, self._environment.clock.unix_s()
             )
             status, events = change(find_status(snapshot, volume) or first)
+            status = replace(status, label=volume.label)
             return (
                 Put(backup_status_key(volume.key.project, volume.key.volume), encode(status)),
             ), events

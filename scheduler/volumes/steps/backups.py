@@ -8,21 +8,24 @@ from dray.cluster.backup_jobs import BackupReport, BackupSource, VolumeBackupJob
 from dray.cluster.backup_tags import SnapshotKind
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import EventKind, EventLevel
+from dray.restic.failures import DAMAGE_TEXT, Failure, has_failure
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.volumes.attempt import Attempt
 from dray.scheduler.volumes.backups.core.catalog import tag_volume_backup
 from dray.scheduler.volumes.backups.core.restore_plan import (
     build_restored_pin,
     describe_destination,
 )
+from dray.scheduler.volumes.backups.core.status import find_status
 from dray.scheduler.volumes.backups.core.targets import find_target
 from dray.scheduler.volumes.backups.core.volumes import PolicyVolume, find_policy_volume
 from dray.scheduler.volumes.backups.operations import BackupOperations
 from dray.scheduler.volumes.core.facts import key_of
 from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.scheduler.volumes.term import PinChange
-from dray.views import BackupSelection
+from dray.views import BackupSelection, RunHistory
 
 __all__ = ["back_up", "restore", "save_replaced_data", "verify"]
 
@@ -84,9 +87,17 @@ async def restore(jobs: BackupOperations, attempt: Attempt) -> None:
     node, operation = snapshot.nodes[attempt.node_id], attempt.operation
     destination = describe_destination(snapshot, volume, may_be_undeclared=True)
     job = VolumeRestoreJob(replace(destination, node=node.name), selection.backup_id)
-    async with jobs.activity.share(target.name):
-        prepared = await jobs.repositories.prepare_job(target)
-        await jobs.repositories.run(node, replace(prepared, restore=job), attempt.show)
+    project, _, label = operation.source.partition("/")
+    source = find_policy_volume(snapshot, project, label)
+    try:
+        async with jobs.activity.share(target.name):
+            prepared = await jobs.repositories.prepare_job(target)
+            await jobs.repositories.run(node, replace(prepared, restore=job), attempt.show)
+    except DrayError as error:
+        if has_failure(error, Failure.DAMAGED):  # later backups reuse the damaged blocks
+            await jobs.results.record_verification(source, target.spec.url, error)
+        raise
+    await _withdraw_damage(jobs, snapshot, source, target, selection)
     text = f"restored on {node.name} from backup {selection.backup_id[:8]}"
     level, name = EventLevel.INFO, volume.display_name
     event = EventDraft(EventKind.VOLUME, level, name, text, "volume restored", by=operation.by)
@@ -96,6 +107,21 @@ async def restore(jobs: BackupOperations, attempt: Attempt) -> None:
         return [build_restored_pin(view, volume.key, node.node_id, origin)], [event]
 
     await attempt.finish(build)
+
+
+async def _withdraw_damage(
+    jobs: BackupOperations,
+    snapshot: Snapshot,
+    source: PolicyVolume,
+    target: BackupTargetRecord,
+    restored: BackupSelection,
+) -> None:
+    """End the report of damaged backups, if one that was made since has been restored."""
+    status = find_status(snapshot, source)
+    history = status.verifications if status else RunHistory()
+    if DAMAGE_TEXT in history.problem and (restored.until_unix_s or 0.0) > history.failed_unix_s:
+        now_s = jobs.environment.clock.unix_s()
+        await jobs.results.record_verification(source, target.spec.url, now_s, restored.backup_id)
 
 
 def _resolve(attempt: Attempt) -> tuple[PolicyVolume, BackupTargetRecord, BackupSelection]:

@@ -217,6 +217,49 @@ async def test_a_service_that_starts_during_a_restore_keeps_its_copy():
         assert made.first.mirror.snapshot.volume_pins[DATA].node_id == node_id(2)
 
 
+async def test_a_damaged_backup_is_reported_until_a_later_one_restores():
+    """A backup that succeeds proves nothing: it may reuse the damaged blocks."""
+    async with shop() as (made, root, nodes):
+
+        async def find_problem():
+            return (await root.list_protected_volumes()).volumes[0].verifications.problem
+
+        async def damage(job):
+            if job.restore:
+                raise build_error(Failure.DAMAGED, "", job.url, LocationKind.S3)
+
+        await drain(root.back_up_volume("shop", "data"))
+        await made.assign({2: []})
+        nodes.before = damage
+        with pytest.raises(DrayError, match="damaged"):
+            await drain(root.restore_volume("shop", "data", LATEST))
+        del nodes.before
+        await drain(root.back_up_volume("shop", "data"))
+        await drain(root.restore_volume("shop", "data", LATEST))  # it is dated to 1970
+        assert "damaged" in await find_problem()
+        nodes.count = int(made.first.clock.unix_s()) + 1
+        await drain(root.back_up_volume("shop", "data"))
+        await drain(root.restore_volume("shop", "data", LATEST))
+        assert not await find_problem()
+
+
+async def test_a_volume_with_a_new_key_has_no_backups_yet():
+    """They are tagged with the old key, and the error of a restore says so."""
+    async with shop() as (made, root, _):
+        await drain(root.back_up_volume("shop", "data"))
+        await made.assign({2: []})
+        spec = replace(
+            project_of(a_service("web")),
+            volumes=(VolumeSpec("files", "shop_data"),),
+            backups=(BackupPolicy("files", "s3", "never"),),
+        )
+        await root.apply_project(spec, remove_absent_services=True)
+        protected = (await root.list_protected_volumes()).volumes
+        assert [v.backups.succeeded_unix_s for v in protected if v.volume == "files"] == [0]
+        with pytest.raises(DrayError, match=r"backups of data, wal; .* `--into shop/files`"):
+            await drain(root.restore_volume("shop", "files", LATEST))
+
+
 async def test_a_failure_is_shown_until_a_backup_succeeds():
     """The same failure twice is one event."""
     async with shop() as (_, root, nodes):

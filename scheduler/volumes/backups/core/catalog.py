@@ -129,6 +129,15 @@ def select_backup(
     entries = _parse_entries(snapshots)
     matches = [entry for entry in entries if entry.tags.get("volume") == volume.label]
     hint = f"`dray volume backups {volume.display_name}` lists them"
+    if not matches:
+        names = sorted({entry.tags.get("volume", "") for entry in entries} - {""})[:10]
+        raise NotFound(
+            f"{volume.display_name} has no backup",
+            hint=f"the project has backups of {', '.join(names)}; if it was renamed, restore one "
+            f"of those with `--into {volume.display_name}`"
+            if names
+            else "",
+        )
     if wanted := selection.backup_id:
         if (named := select_snapshot((entry.snapshot for entry in matches), wanted)) is None:
             raise NotFound(f"{volume.display_name} has no backup {wanted[:64]}", hint=hint)
@@ -150,7 +159,7 @@ def select_backup(
     good = [[entry for entry in source if entry.moment not in suspects] for source in sources]
     if (chosen := next(filter(None, map(find_newest, (*good, *sources))), None)) is None:
         when = " at or before that time" if usable else ""
-        raise NotFound(f"{volume.display_name} has no backup{when}", hint=hint if matches else "")
+        raise NotFound(f"{volume.display_name} has no backup{when}", hint=hint)
     maker = read_instance_id(parse_tags(chosen.tags))
     skipped = {
         "looks as if data was lost": find_newest(

@@ -27,7 +27,9 @@ def find_status(snapshot: Snapshot, volume: PolicyVolume) -> BackupStatus | None
     """Return a volume's results; None: it has none with the repository of its present target."""
     status = snapshot.backup_statuses.get(volume.key)
     target = snapshot.backup_targets.get(volume.policy.target)
-    return status if status and target and status.url == target.spec.url else None
+    # Backups are found by the Compose key, so a volume whose key has changed has none.
+    is_same = status is not None and status.label in ("", volume.label)
+    return status if status and is_same and target and status.url == target.spec.url else None
 
 
 def describe_protected_volumes(
