@@ -366,6 +366,7 @@ class _Node:
         )
         assert parts.replicas is not None
         certificate = base.session_settings.certificate
+        self._transfers = parts.volume_transfers
         return RelayServer(parts, certificate, insecure=self._settings.insecure), parts.replicas
 
     async def _prepare_volumes(
@@ -553,9 +554,8 @@ class _Node:
         """Clean up once after a start, as soon as the engine responds."""
         while True:
             with contextlib.suppress(DrayError):
-                await self._relays.volume_transfers.remove_unfinished(
-                    self._config.record.cluster_id
-                )
+                await self._transfers.remove_unfinished(self._config.record.cluster_id)
+                self._agent.volumes_changed.notify()
                 await asyncio.Event().wait()
             await self._base.clock.sleep(ADOPTION_WAIT_S)
 
