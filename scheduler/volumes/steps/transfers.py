@@ -280,7 +280,7 @@ async def _read_manifest(
         async with contextlib.aclosing(lines):
             try:
                 header = await anext(lines, b"")
-            except NotFound:  # a node that knows manifests sends the header before any error
+            except (NotFound, PeerMisbehaved):  # a node that knows manifests begins with the header
                 raise unsupported from None
             if header + b"\n" != MANIFEST_HEADER:
                 raise unsupported

@@ -352,4 +352,4 @@ def test_an_earlier_release_is_backed_up_but_not_replaced(cluster: Cluster, tmp_
     assert "only through Docker" in _backup(cluster, tmp_path / "backup")
     assert volume_copies.verify_backup_file(tmp_path / "backup").has_checksum
     with pytest.raises(FailedPrecondition, match="earlier release"):
-        _move(cluster)
+        asyncio.run(compare_copies(cluster, ("n1", FIRST), ("n2", SECOND)))
