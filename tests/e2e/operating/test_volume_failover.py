@@ -95,9 +95,12 @@ def test_data_outlives_its_node(lab_factory):
 
         shop.append("drained")
         shop.dray("node", "drain", first.name)
-        second = shop.wait_until_armed(other_than=first.name)
+        wait_for(lambda: not list_writers(first), "the service leaves", deadline_s=60.0)
         shop.wait_for_words("plain", "drained")
+        # Its only replica is on the drained node, where the service could not start.
+        assert not shop.volumes()["data"]["replication"]["is_failover_armed"]
         shop.dray("node", "activate", first.name)
+        second = shop.wait_until_armed(other_than=first.name)
         assert "is not lost" in shop.dray("volume", "recover", "shop/data", "-y", check=False)
 
         [writer] = list_writers(second)
