@@ -385,6 +385,8 @@ class ClusterState:
         observation = self._node_observation(assigned.node_id)
         if observation is None or observation.condition not in _CONNECTED_CONDITIONS:
             return SlotState.UNKNOWN, self._describe_node_condition(assigned.node_id, observation)
+        if observation.is_catching_up and not observation.has_reported_all_attempts:
+            return SlotState.UNKNOWN, "its node's daemon has restarted, and has yet to report it"
         if (observation.faults or observation.unreadable_report_error) and not _is_known_down(
             report
         ):
