@@ -53,6 +53,15 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
     staying = [
         task.slot for task in tasks if task.state in _ACTIVE_STATES and task.slot not in leaving
     ]
+    for project in sorted({slot.project for slot in staying}):
+        # An update has started their successors elsewhere, so a drain has nothing to add.
+        others = (await client.list_tasks(project=project)).tasks
+        succeeded = {
+            task.slot
+            for task in others
+            if task.node_id != existing.record.node_id and task.state in _ACTIVE_STATES
+        }
+        staying = [slot for slot in staying if slot not in succeeded]
     with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
     return DrainProblems(
         _describe_unmovable_tasks(staying) if staying else "",

@@ -241,6 +241,13 @@ def test_a_task_is_unknown_while_its_engine_does_not_respond() -> None:
     assert worker.explain() == ["shop/web: 1 unhealthy of 1", "its process has exited"]
 
 
+def test_a_task_is_unknown_until_its_restarted_node_has_reported_it() -> None:
+    """The last report may be from before a power cut."""
+    worker = Worker()
+    worker.node = replace(worker.node, is_catching_up=True, has_reported_all_attempts=False)
+    assert worker.explain()[0] == "shop/web: 1 unknown of 1"
+
+
 def test_a_task_on_an_isolated_node_is_marked() -> None:
     """It runs, but no other node reaches it."""
     worker = Worker()
