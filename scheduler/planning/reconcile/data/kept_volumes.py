@@ -91,7 +91,7 @@ def list_releasing_nodes(
 
 @dataclass(slots=True)
 class _NodeState:
-    """A node's last report, its volumes' labels, and what it was last told to release."""
+    """A node's last report, its volumes' labels, and the last release request sent to it."""
 
     report: KeptVolumeReport
     labels: frozenset[str]
@@ -113,7 +113,7 @@ class VolumeReleases:
     def update(
         self, snapshot: Snapshot, observed: ObservedState, assigned: Iterable[ServiceKey]
     ) -> dict[NodeId, tuple[str, ...]]:
-        """Return all volumes to release, for the nodes that must be told."""
+        """Return all volumes to release, for the nodes that need a new request."""
         before = self._claims
         inputs = (snapshot.projects, snapshot.services, snapshot.assignments, snapshot.damaged)
         if list(map(id, inputs)) != list(map(id, self._inputs)):
