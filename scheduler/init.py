@@ -42,10 +42,25 @@ from dray.model import (
 )
 from dray.names import ClusterId, IdFactory, RandomIds
 from dray.scheduler.store.core.codec import DamagedValue, decode_as, encode
-from dray.scheduler.store.core.keys import CLUSTER_KEY, GOSSIP_KEYRING_KEY, KeyKind, prefix_of
+from dray.scheduler.store.core.keys import (
+    CLUSTER_KEY,
+    GOSSIP_KEYRING_KEY,
+    LEADER_KEY,
+    KeyKind,
+    prefix_of,
+)
 from dray.scheduler.store.core.records import KeyringRecord
 from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore
-from dray.scheduler.store.interface import Committed, Compare, CompareField, Item, Put, Store, Txn
+from dray.scheduler.store.interface import (
+    Committed,
+    Compare,
+    CompareField,
+    Delete,
+    Item,
+    Put,
+    Store,
+    Txn,
+)
 from dray.scheduler.store.mirror import NO_CLUSTER_HINT
 from dray.scheduler.volumes.backups.instance import record_instance
 from dray.tls import Tls, TlsFiles, read_authority
@@ -54,6 +69,7 @@ __all__ = [
     "IpRanges",
     "build_cluster_records",
     "check_single_etcd_cluster",
+    "forget_schedulers",
     "increment_generation",
     "ranges_with_defaults",
     "run_init",
@@ -247,6 +263,16 @@ async def increment_generation(store: Store, above: int = 0) -> ClusterRecord:
     if not isinstance(await store.commit(txn), Committed):
         raise RevisionConflict("the cluster was changed at the same time", hint="run it again")
     return raised
+
+
+async def forget_schedulers(store: Store) -> None:
+    """Delete from a restored store the schedulers that ran when its backup was made.
+
+    After a rehearsal they still run, and would stop if the restored one told them its generation.
+    """
+    schedulers = (await store.list(prefix_of(KeyKind.SCHEDULER))).items
+    for key in (LEADER_KEY, *(item.key for item in schedulers)):
+        await store.commit(Txn((), (Delete(key),)))
 
 
 async def _stop_job_runs(store: Store) -> set[ServiceKey]:

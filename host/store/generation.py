@@ -84,7 +84,7 @@ def create_etcd_from_database(
 def _increment_generation(
     layout: HostLayout, name: str, address: str, above: int, is_new_instance: bool
 ) -> int:
-    from dray.scheduler.init import increment_generation
+    from dray.scheduler.init import forget_schedulers, increment_generation
     from dray.scheduler.store.etcd import EtcdStore
     from dray.scheduler.volumes.backups.instance import record_instance
 
@@ -94,6 +94,8 @@ def _increment_generation(
         store = EtcdStore([parse_service_urls(url)[0].address], tls)
         try:
             await record_instance(store, is_new=is_new_instance)
+            if is_new_instance:
+                await forget_schedulers(store)
             return (await increment_generation(store, above)).generation
         finally:
             await store.close()

@@ -21,9 +21,10 @@ from dray.host.store.restore import restore_backup
 from dray.model import ClusterRecord
 from dray.scheduler.init import run_init
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import CLUSTER_KEY
+from dray.scheduler.store.core.keys import CLUSTER_KEY, LEADER_KEY, scheduler_key
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Item, Put, Txn
+from tests.builders import an_id
 from tests.integration.store.machine import NOW_S, StoreMachine, machines
 from tests.lab.wait import wait_for
 
@@ -87,7 +88,8 @@ def test_a_backup_brings_the_cluster_back(
     manager: StoreMachine, tmp_path: Path, secret: BackupSecret
 ) -> None:
     """Keys and data are those of the backup, the generation is the next, and old data are kept."""
-    _write(manager, "/a", "/b", "/c", "/d")
+    schedulers = (LEADER_KEY, scheduler_key(an_id(1)))
+    _write(manager, "/a", "/b", "/c", "/d", *schedulers)
     manager.layout.backup_directory.mkdir()
     file = manager.layout.backup_directory / "cluster.backup"
     write_backup(file, secret, manager.layout, NOW_S, urls=manager.url)
@@ -131,6 +133,7 @@ def test_a_backup_brings_the_cluster_back(
     assert (found := _read(manager, "/d")) is not None
     assert found.value == VALUE
     assert _read(manager, "/later") is None
+    assert not any(_read(manager, key) for key in schedulers), "a rehearsal would stop them"
 
 
 def test_a_manager_whose_folder_is_a_disk_of_its_own_is_restored(
