@@ -31,7 +31,8 @@ def parse_event(host: str, event: dict[str, Any]) -> Record | None:
     """Convert an engine's event; None for containers that are no tasks."""
     at, action = event["timeNano"] / 1e9, event["Action"]
     container, labels = event["Actor"]["ID"][:_ID_LENGTH], event["Actor"]["Attributes"]
-    if "dray.service" not in labels:
+    # `volume verify` runs a copy of a task on restored data.
+    if "dray.service" not in labels or labels["name"].startswith("dray-verify-"):
         return None
     if action == "start":
         service = PROXY if labels["dray.project"] == "dray-ingress" else labels["dray.service"]
