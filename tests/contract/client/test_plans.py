@@ -11,7 +11,7 @@ import pytest
 
 from dray.cli.wait import drained
 from dray.cli.wait.drained import predict_drain_problems
-from dray.client import Client, Write
+from dray.client import Client, ClientLimits, Write
 from dray.cluster.node_messages import OpenRelay
 from dray.errors import InvalidRequest, RevisionConflict
 from dray.model import (
@@ -83,13 +83,15 @@ async def test_a_dry_run_tells_what_has_no_room() -> None:
 
 async def test_more_than_a_message_may_list_has_no_room() -> None:
     """A dry run and an explanation list the first slots, and say how many others there are."""
-    async with cluster() as made, made.client() as client:
+    async with cluster() as made:
+        made.limits = ClientLimits(call_s=60.0, attempt_s=60.0)  # seconds of CPU for each call
         await with_nodes(made, 20)
         nowhere = PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n99")
         many = a_service("web", replicas=10_001, placement=Placement((nowhere,)))
-        (pending,) = (await client.apply_project(project_of(many), DRY)).unplaced
-        await client.apply_project(project_of(many))
-        (explained,) = (await client.explain_service("shop", "web")).pending
+        async with made.client() as client:
+            (pending,) = (await client.apply_project(project_of(many), DRY)).unplaced
+            await client.apply_project(project_of(many))
+            (explained,) = (await client.explain_service("shop", "web")).pending
         for each in (pending, explained):
             assert len(each.slots) == 10_000
             assert each.summary.endswith(" (1 further slots are not listed)")

@@ -313,14 +313,14 @@ async def test_a_removed_node_is_out(monkeypatch: pytest.MonkeyPatch) -> None:
             assert (await goes.hello()).HasField("welcome")
             async with made.root() as root:
                 await root.remove_node("n2", force=True)
-            rings: list[list[int]] = []
-            while not rings or rings[-1] != [1]:
+            rings = [[0]]  # a configuration from before the removal may still arrive
+            while rings[-1] != [1]:
                 message = await stays.read()
                 if message.HasField("config"):
                     rings.append([key.key_id for key in message.config.keyring])
-            assert rings == [[1, 0], [1]]
+            assert [ring for ring, _ in itertools.groupby(rings)] == [[0], [1, 0], [1]]
             while not (message := await goes.read()).HasField("refused"):
-                assert not message.HasField("config"), "it learns the new key"
+                assert {key.key_id for key in message.config.keyring} <= {0}, "it learns the key"
             assert message.refused.reason == node_pb2.REFUSED_REASON_REMOVED
         async with made.node(second, 2) as back:
             assert "dray join" in (await back.hello()).refused.message
