@@ -6,6 +6,7 @@ import base64
 import contextlib
 import json
 import math
+import os
 import re
 import shutil
 import signal
@@ -82,7 +83,11 @@ class Cluster:
         environment: Mapping[str, str] | None = None,
         interrupt_after_s: float = math.inf,
     ) -> Result:
-        """Run a command in the project's directory, or as root of a host."""
+        """Run a command in the project's directory, or as root of a host.
+
+        `interrupt_after_s` counts from its first connection: on a busy machine it takes seconds to
+        start, and an earlier Ctrl-C tests nothing.
+        """
         place = self.lab.switch_place() if on is None else on.place()
         base = self._environment if on is None else {"HOME": "/run", **_BYTECODE}
         process = spawn(
@@ -94,6 +99,9 @@ class Cluster:
             cwd=self.project if on is None else "/",
         )
         deadline = time.monotonic() + COMMAND_TIMEOUT_S
+        while interrupt_after_s < math.inf and process.is_running and time.monotonic() < deadline:
+            if _has_tcp_socket(process.pid) or self.interrupted.wait(0.05):
+                break
         interrupt_at, interrupted = time.monotonic() + interrupt_after_s, 0.0
         while True:
             if time.monotonic() >= interrupt_at and process.is_running:
@@ -222,6 +230,14 @@ class Cluster:
         """Collect the `dray run` processes, after the lab has killed them."""
         for supervisor in self._supervisors:
             supervisor.wait()
+
+
+def _has_tcp_socket(pid: int) -> bool:
+    with contextlib.suppress(OSError):  # it has closed a file, or exited
+        descriptors = Path(f"/proc/{pid}/fd").iterdir()
+        sockets = (path for path in descriptors if path.is_socket())
+        return any(os.getxattr(path, "system.sockprotoname").startswith(b"TCP") for path in sockets)
+    return False
 
 
 def _replace(path: Path, text: str) -> None:

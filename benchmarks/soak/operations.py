@@ -729,7 +729,7 @@ def _has_volume(host: Host, volume: str) -> bool:
 
 def _choose_delay_s(action: Action, delay_s_max: float) -> float:
     """Return when to press Ctrl-C: mostly early, since an idle machine finishes sooner."""
-    return 0.5 * (delay_s_max / 0.5) ** action.rng.random()
+    return 0.2 * (delay_s_max / 0.2) ** action.rng.random()
 
 
 def _kill(pids: set[int]) -> None:
