@@ -2,11 +2,11 @@
 
 `python -m tests.layers [--fast] [--layer NAME]... [-- PYTEST ARGUMENTS]`
 
-Two parts with labs run at a time; their hosts have networks and engines of their own. They often
-wait, so two others run beside them, at a lower priority unless they need root. The soak test starts
-when all that need root have ended. What a layer starts and does not end is ended here and fails the
-run. A layer that runs no test fails, and so does a skipped test that `[tool.dray.skips]` of
-pyproject.toml does not list.
+Two parts that test real daemons run at a time; more would make them miss their deadlines on two
+cores. They often wait, so two others run beside them, at a lower priority unless they need root.
+The soak test starts when all that need root have ended. What a layer starts and does not end is
+ended here and fails the run. A layer that runs no test fails, and so does a skipped test that
+`[tool.dray.skips]` of pyproject.toml does not list.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class Layer:
         needs_root: Whether it runs as root.
         has_labs: Whether it starts hosts with engines.
         part: Which part of the layer it is. The parts share a name and a summary line.
-        usual_s: Roughly how long it takes; the longest labs start first.
+        usual_s: Roughly how long it takes; the longest parts start first.
         after: The layers that must end before it starts, if they are chosen too.
     """
 
@@ -191,10 +191,10 @@ LAYERS: Final = (
     _tests("property", 2700, fast=True),
     _tests("simulation", 2700),
     COVERAGE,
-    *_split_off_labs(_tests("contract", 1800, root=True), {"runtime": 80}),
+    *_split_off_labs(replace(_tests("contract", 1800, root=True), usual_s=400), {"runtime": 80}),
     replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),
     *_split_off_labs(
-        _tests("integration", 1800, root=True),
+        replace(_tests("integration", 1800, root=True), usual_s=280),
         {"network": 500, "cli": 290, "lab": 150, "runtime": 140, "store/test_etcd_network.py": 20},
     ),
     *_split_off_labs(
@@ -400,7 +400,7 @@ def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
     """Yield the outcome of every layer, in order, each as soon as it and those before it ended."""
     has_labs = any(layer.has_labs for layer in layers)
     futures: dict[str, list[Future[Outcome]]] = {layer.name: [] for layer in layers}
-    with ThreadPoolExecutor(AT_ONCE) as lab_pool, ThreadPoolExecutor(AT_ONCE) as other_pool:
+    with ThreadPoolExecutor(AT_ONCE) as daemon_pool, ThreadPoolExecutor(AT_ONCE) as other_pool:
 
         def run_in_turn(layer: Layer) -> Outcome:
             wait([future for name in layer.after for future in futures.get(name, ())])
@@ -408,7 +408,8 @@ def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
 
         try:
             for layer in sorted(layers, key=_start_order):
-                pool = lab_pool if layer.has_labs else other_pool
+                has_daemons = layer.has_labs or (layer.is_pytest and layer.needs_root)
+                pool = daemon_pool if has_daemons else other_pool
                 futures[layer.name].append(pool.submit(run_in_turn, layer))
             for parts in futures.values():
                 yield _merge([future.result() for future in parts])
