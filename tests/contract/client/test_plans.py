@@ -175,6 +175,18 @@ async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) 
         assert not any(await predict_drain_problems(client, "n1"))
 
 
+async def test_a_task_whose_successor_starts_elsewhere_does_not_stay() -> None:
+    """So `dray leave` works in the middle of a start-first update."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 2)
+        await client.apply_project(project_of(a_service("web")))
+        successor = a_task(2, a_slot(1))
+        await made.assign({1: [a_task(1)], 2: [successor]})
+        made.report(running(a_task(1)), replace(running(successor), state=AttemptState.STARTING))
+        made.lead()
+        assert not any(await predict_drain_problems(client, "n1"))
+
+
 async def test_a_drain_tells_what_it_would_move() -> None:
     """The tasks of a node that is to be drained are told before it is done."""
     async with cluster() as made, made.client() as client:
