@@ -89,7 +89,8 @@ def _judge_explanation(timeline: Timeline, report: Report) -> str:
     if ALL_IS_WELL not in report.output:
         return ""
     service, since = report.service, report.start - REPORT_DELAY_S
-    stated = re.search(r" of (\d+)", report.output.splitlines()[0])
+    summary = report.output.splitlines()[0].replace("scaled to zero", "0 of 0")
+    stated = re.search(r" of (\d+)", summary)
     desired = int(stated[1]) if stated else REPLICAS[service]
     moments = timeline.moments(service, since, report.end)
     serving = max(len(timeline.serving(service, at)) for at in moments)

@@ -161,8 +161,12 @@ def _is_break_explained(timeline: Timeline, failure: Failure) -> bool:
     since = failure.start - REPORT_DELAY_S
     # Without its daemon a task is replaced or fenced, unless it has a plain volume.
     given_up = [server.start.host for server in servers if failure.service not in STATEFUL]
+    # The daemon that returns closes a replaced task's connections at once, and stops it later.
+    stopping = {server.start.host for server in servers if server.stopped <= failure.end + DRAIN_S}
+    replaced = stopping.intersection(given_up)
     return bool(
         timeline.operations(OUTAGES, since, failure.end, hosts)
+        or timeline.operations([Kind.KILL_DRAY], failure.start - RECOVERY_S, failure.end, replaced)
         or timeline.operations([Kind.KILL_DRAY], since, failure.end, given_up)
         or timeline.operations([Kind.REPLACE_MANAGER], since, failure.end, [failure.entry])
     )

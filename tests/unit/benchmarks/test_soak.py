@@ -120,6 +120,8 @@ def sound_history() -> list[Record]:
 
 
 BREAK = Failure(200, 201, "postgres-1", "db", "host1", "reset", was_established=True)
+WEB_BREAK = Failure(200, 201, "web-1", "web", "host2", "reset", True, "web.1@10")
+KILLED_BEFORE = Operation(Kind.KILL_DRAY, 140, 180, "host1")
 ERROR_PAGE = Failure(200, 201, "https-page", "proxy", "host1", "HTTP 502")
 CRASH = [
     Operation(Kind.HANG_ENGINE, 199, 240, "host1", victims=["web.1@10"]),
@@ -394,6 +396,10 @@ VIOLATIONS = {
         [Operation(Kind.KILL_DRAY, 195, 230, "host5"), BREAK],
         "broken-connection",
     ),
+    "a daemon that has returned breaks a connection, and keeps its server": (
+        [KILLED_BEFORE, WEB_BREAK],
+        "broken-connection",
+    ),
     "a slot runs twice": (start(200, "web.1", "host3"), "no-recovery"),
 }
 EXCUSED = {
@@ -412,6 +418,16 @@ EXCUSED = {
     "an operation that ends during the recovery": [
         Poll(410, "cartdata", "move"),
         Poll(415, "cartdata", ""),
+    ],
+    "a daemon that has returned breaks the connections of a replaced task": [
+        KILLED_BEFORE,
+        WEB_BREAK,
+        *replace(212, "web.1", gap_s=-30),
+    ],
+    "a service that was scaled to zero runs as it should": [
+        Operation(Kind.RESTORE_VOLUME, 190, 240, stops=["redis"]),
+        *replace(200, "redis.1", gap_s=30),
+        Report("explain", 220, 221, 0, "shop/redis: scaled to zero\nit runs as it should", "redis"),
     ],
     "a killed fence that returns": [kill(Kind.KILL_FENCE)],
     "a writer that is fenced where dray was killed": [
