@@ -94,7 +94,8 @@ class Operator:
         self._busy: set[Host] = set()
         self._has_history = False
         self._up_flags: tuple[str, ...] = ()
-        self._reverted_since = 0.0  # when the `up` began that the last revert of data was to undo
+        self._reverted_since = 0.0  # when the `up` began whose writes a revert may have set aside
+        self._is_collected = True  # False: a fault has kept the last set-aside volume unread
         self._is_reverting = False
         self._is_encrypted = True  # as `dray init` leaves it; False after a failed change too
         self.is_deployed = False
@@ -353,9 +354,11 @@ class Operator:
         if deployment.exit_code:
             return
         self._cluster.sleep(action.rng.uniform(2, 12))  # with or without a newer replica
-        self._is_reverting, self._reverted_since = True, deployment.start
+        self._is_reverting = True
+        if self._is_collected:
+            self._reverted_since = deployment.start
         self._recorder.add(DataRevert(time.time(), deployment.end, earlier))
-        self._run_interrupted(
+        is_done = self._run_interrupted(
             action,
             ("revert", "-p", "shop", "--with-data", "--yes", *WAIT),
             interrupt_after_s,
@@ -364,17 +367,19 @@ class Operator:
             release=earlier,
             **cart,
         )
-        self.collect_set_aside()
+        self._is_collected = self.collect_set_aside() or (self._is_collected and not is_done)
         self._is_reverting = False
         self._up(action, release=self._variables["CART_RELEASE"], **cart)
 
-    def collect_set_aside(self) -> None:
-        """Record the writes that a revert has kept, and remove them, as the manual describes."""
+    def collect_set_aside(self) -> bool:
+        """Record the writes that reverts have kept, and remove them; return whether it did so."""
         for _ in range(ATTEMPTS_MAX if self._reverted_since else 0):
             listing = list_volumes(self._cluster)
-            if VOLUMES[REPLICATED] in listing and all(map(self._rescue, list_set_aside(listing))):
-                return
+            keys = list_set_aside(listing)
+            if VOLUMES[REPLICATED] in listing and all(map(self._rescue, keys)):
+                return bool(keys)
             self._cluster.sleep(RETRY_INTERVAL_S)
+        return False
 
     def _rescue(self, key: str) -> bool:
         with tempfile.TemporaryDirectory(dir=self._cluster.home) as directory:
