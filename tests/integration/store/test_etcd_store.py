@@ -346,6 +346,8 @@ async def test_write_without_a_connection_is_not_ambiguous(etcd1: EtcdCluster) -
     async with client(etcd1) as store:
         await put(store, f"{key}-other")
         await away(etcd1.kill, 0)
+        with pytest.raises((Unavailable, DeadlineExceeded)):
+            await store.get(key)  # until the client sees the socket close, a write is ambiguous
         sent_at_s = clock()
         with pytest.raises(Unavailable) as caught:
             await store.commit(Txn((), (Put(key, b""),)))
