@@ -268,7 +268,7 @@ async def increment_generation(store: Store, above: int = 0) -> ClusterRecord:
 async def forget_schedulers(store: Store) -> None:
     """Delete from a restored store the schedulers that ran when its backup was made.
 
-    After a rehearsal they still run, and would stop if the restored one told them its generation.
+    After a rehearsal they still run, and would stop if the restored one sent them its generation.
     """
     schedulers = (await store.list(prefix_of(KeyKind.SCHEDULER))).items
     for key in (LEADER_KEY, *(item.key for item in schedulers)):
