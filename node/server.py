@@ -347,6 +347,7 @@ class _Node:
             clock=base.clock,
             log=base.log,
             staying=HandoverPaths(self._settings.run_dir / "names", BRIDGE_PORTS_PATH),
+            is_loaded=lambda: self._agent.has_adopted_containers and self._gossip.is_synchronized(),
         )
 
     def _make_relays(self) -> tuple[RelayServer, ReplicaStore]:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -68,6 +68,7 @@ class NodeDns:
         log: Logger,
         resolv_conf: Path = RESOLV_CONF,
         staying: HandoverPaths | None = None,
+        is_loaded: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create the supervisor; `run` starts the server.
 
@@ -78,6 +79,7 @@ class NodeDns:
             log: Gets a line when something about the upstream servers changes.
             resolv_conf: The host's resolv.conf; polled every few seconds.
             staying: Lets the server outlive `run` and the daemon; None: it exits with them.
+            is_loaded: Whether gossip and the agent have loaded their state after a start.
         """
         self._config = config
         self._view_source = source
@@ -85,6 +87,7 @@ class NodeDns:
         self._log = log
         self._resolv_conf_path = resolv_conf
         self._handover_paths = staying
+        self._is_loaded = is_loaded
         self._previous_server: PreviousServer | None = None
         self._handover_done = asyncio.Event()
         self._clients: dict[str, DnsClient] = {}
@@ -259,10 +262,13 @@ class NodeDns:
             group.create_task(self._stream_member_updates(writer, members))
 
     async def _wait_until_caught_up(self, previous: PreviousServer) -> None:
-        """Wait until gossip and the agent know as much as the old server, or until a timeout."""
+        """Wait until gossip and the agent know as much as the old server, or until a timeout.
+
+        Once they are loaded, what is still missing has stopped, and the old server's data is stale.
+        """
         ends_at_s = self._clock.monotonic_s() + CATCH_UP_TIMEOUT_S
         services = set(previous.services)
-        while self._clock.monotonic_s() < ends_at_s:
+        while self._clock.monotonic_s() < ends_at_s and not self._is_loaded():
             view = self._view_source.view()
             services = {service for service in services if not view.endpoints(service)}
             if not services and previous.client_addresses <= self._clients.keys():

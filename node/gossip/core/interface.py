@@ -392,6 +392,10 @@ class GossipCore(Protocol):
         """Return this node's network and timing faults, each with a message for users."""
         ...
 
+    def is_synchronized(self) -> bool:
+        """Return whether it has received a peer's whole state since its start."""
+        ...
+
     def is_broadcast_pending(self, name: str) -> bool:
         """Return whether a fact of this node is still queued for its initial broadcast.
 

@@ -295,6 +295,10 @@ class SwimCore:
             faults.append((FaultKind.DAEMON_LATE, text))
         return tuple(faults)
 
+    def is_synchronized(self) -> bool:
+        """Return whether it has received a peer's whole state since its start."""
+        return self._anti_entropy.has_pulled
+
     def is_broadcast_pending(self, name: str) -> bool:
         """Return whether a fact of this node is still queued for its initial broadcast.
 

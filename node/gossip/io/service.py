@@ -99,6 +99,7 @@ class _StatusSnapshot:
     evidence: tuple[WitnessEvidence, ...] = ()
     faults: tuple[tuple[FaultKind, str], ...] = ()
     counter_values: dict[str, int] = dataclasses.field(default_factory=dict)
+    is_synchronized: bool = False
 
 
 class GossipService:
@@ -188,6 +189,10 @@ class GossipService:
     def faults(self) -> tuple[tuple[FaultKind, str], ...]:
         """Return what gossip finds wrong with this node, at most a second old."""
         return self._snapshot.faults
+
+    def is_synchronized(self) -> bool:
+        """Return whether the view has had a peer's whole state; at most a second late."""
+        return self._snapshot.is_synchronized
 
     def counted(self) -> dict[str, int]:
         """Return the counters since gossip last started, by name; for metrics."""
@@ -406,6 +411,7 @@ class GossipService:
                 self._core.evidence(now_s),
                 self._core.faults(now_s),
                 {**self._core.counter_values(), **self.traffic.counter_values()},
+                self._core.is_synchronized(),
             )
         if isinstance(effect, EvidenceChanged):
             self._evidence_change_count += 1

@@ -198,9 +198,12 @@ async def test_one_that_hangs_is_replaced(folder: Path) -> None:
     await gone(second)
 
 
-async def test_waiting_for_the_handover_ends_when_the_new_server_answers(folder, monkeypatch):
-    """A client of the old server has exited meanwhile, so the new one waits for it in vain."""
-    monkeypatch.setattr(dns_service, "CATCH_UP_TIMEOUT_S", 0.5)
+@pytest.mark.parametrize("is_loaded", [False, True])
+async def test_waiting_for_the_handover_ends_when_the_new_server_answers(
+    folder, monkeypatch, is_loaded
+):
+    """A client of the old server has exited meanwhile; only a loading daemon waits for it."""
+    monkeypatch.setattr(dns_service, "CATCH_UP_TIMEOUT_S", 2 * LIMIT_S if is_loaded else 0.5)
     monkeypatch.setattr(dns_service, "HANDOVER_TIMEOUT_S", LIMIT_S)
     daemon, first = await a_daemon(folder, 1)
     daemon.kill()
@@ -214,6 +217,7 @@ async def test_waiting_for_the_handover_ends_when_the_new_server_answers(folder,
         log=get_logger("dns"),
         resolv_conf=Path("/nowhere"),
         staying=dns_service.HandoverPaths(folder / "run" / "names", folder / "clients"),
+        is_loaded=lambda: is_loaded,
     )
     service.set_clients({"127.0.86.12": an_asker("shop")})
     running = asyncio.create_task(service.run())

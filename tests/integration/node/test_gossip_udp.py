@@ -143,9 +143,11 @@ async def test_large_facts_are_pulled_by_tcp() -> None:
         key = FactKey(node_id_of("a"), "node:2")
         await until(lambda: b.view().fact(key) is not None)
         late = Node("late", (b.address,), (KEY,))
+        assert not late.core.is_synchronized()
         try:
             await until(lambda: late.view().fact(key) is not None)
             assert late.core.counters.pulls >= 1
+            await until(late.core.is_synchronized)
             assert late.driver.traffic.connections_opened >= 1
         finally:
             await late.driver.close()

@@ -102,6 +102,7 @@ class AntiEntropy:
         self._digests_matched_at_s = self._last_sync_at_s = float("-inf")
         self._active_pull: _PullProgress | None = None
         self._last_stream_id = 0
+        self.has_pulled = False  # a peer's whole state
 
     def on_peer_digest(
         self, digest: int, source: GossipAddress, now_s: float, *, is_back: bool
@@ -183,7 +184,9 @@ class AntiEntropy:
             return
         self._active_pull = None
         self._outbox.timers.disarm(PULL_TIMER)
-        if answer.until_node_id is not None and pull.chunks_requested < PULL_CHUNKS_MAX:
+        if answer.until_node_id is None:
+            self.has_pulled = True
+        elif pull.chunks_requested < PULL_CHUNKS_MAX:
             self._request_pull_chunk(pull, answer.until_node_id, now_s)
 
     def is_awaiting_stream(self, stream_id: int) -> bool:
