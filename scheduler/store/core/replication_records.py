@@ -54,7 +54,7 @@ class VolumeReplication:
         addresses: Where the witnesses of `leases` were last seen.
         reverting_to: The snapshot that must replace its data before any task uses it; empty: none.
         anonymous_paths: Where its services keep files in anonymous volumes, at most 16.
-        has_host_outlived_daemon: Its node's host has responded while the node was down, and the
+        has_host_outlived_daemon: Its node's host has responded long after its daemon, and the
             node has not connected since.
         conversion_error: Why its conversion failed. Until the next apply, none stops its services.
     """

@@ -26,7 +26,12 @@ from dray.scheduler.volumes.core.groups import (
     list_group_tasks,
 )
 from dray.scheduler.volumes.core.nodes import ClusterView
-from dray.scheduler.volumes.core.remains import is_host_up, list_anonymous_paths
+from dray.scheduler.volumes.core.remains import (
+    UNFENCED_SILENCE_S,
+    is_host_up,
+    is_unfenced_host_just_silent,
+    list_anonymous_paths,
+)
 from dray.scheduler.volumes.core.snapshots import find_replica
 from dray.units import format_duration
 
@@ -96,10 +101,15 @@ def explain_blocked_failover(view: ClusterView, group: VolumeGroup) -> str:
     """Return why no automatic failover is even tried for a lost node; empty: one may be."""
     if reason := _explain_data_left_behind(view, group):
         return reason
-    if not is_host_up(view, group):
-        return ""
     # An expired lease proves nothing here: the process that enforces it may have died too.
     name = view.name_of(group.node_id)
+    if not is_host_up(view, group):
+        if not is_unfenced_host_just_silent(view, group):
+            return ""
+        return (
+            f"{name} ran without its dray daemon, so it must be silent for "
+            f"{format_duration(UNFENCED_SILENCE_S)} to count as switched off"
+        )
     return (
         f"{name} is still up without its dray daemon, and nothing proves that its services have "
         f"stopped writing; start dray on {name} or switch it off, or stop its containers and run "

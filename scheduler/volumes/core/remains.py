@@ -9,14 +9,16 @@ import posixpath
 from dataclasses import replace
 from typing import Final
 
-from dray.model import MountKind, ServiceKey
+from dray.model import MountKind, NodeCondition, ServiceKey
 from dray.scheduler.store.core.replication_records import AnonymousPath, VolumeReplication
 from dray.scheduler.volumes.core.groups import VolumeGroup
 from dray.scheduler.volumes.core.nodes import ClusterView
 
-__all__ = ["is_host_up", "list_anonymous_paths", "with_remains"]
+__all__ = ["is_host_up", "is_unfenced_host_just_silent", "list_anonymous_paths", "with_remains"]
 
 ANONYMOUS_PATHS_MAX: Final = 16
+DAEMON_ABSENCE_S: Final = 15.0  # a daemon restarts, and a host powers off after it, in less
+UNFENCED_SILENCE_S: Final = 30.0  # longer than a link takes to come back
 
 
 def is_host_up(view: ClusterView, group: VolumeGroup) -> bool:
@@ -27,6 +29,25 @@ def is_host_up(view: ClusterView, group: VolumeGroup) -> bool:
     if node.is_host_up is None:
         return any(volume.state.has_host_outlived_daemon for volume in group.volumes)
     return node.is_host_up
+
+
+def is_unfenced_host_just_silent(view: ClusterView, group: VolumeGroup) -> bool:
+    """Return whether a host that ran without its daemon may only have lost its link for now."""
+    node = view.observed.nodes.get(group.node_id)
+    return (
+        node is not None
+        and group.node_id in view.snapshot.nodes
+        and any(volume.state.has_host_outlived_daemon for volume in group.volumes)
+        and view.now_unix_s - node.host_silent_since_unix_s < UNFENCED_SILENCE_S
+    )
+
+
+def _outlives_daemon(view: ClusterView, group: VolumeGroup) -> bool:
+    node = view.observed.nodes.get(group.node_id)
+    if node is not None and node.condition is NodeCondition.AGENT_DOWN:
+        is_long = view.seconds_in_condition(group.node_id) >= DAEMON_ABSENCE_S
+        return is_long and bool(node.is_host_up)
+    return is_host_up(view, group)
 
 
 def list_anonymous_paths(
@@ -67,5 +88,5 @@ def with_remains(
     return replace(
         state,
         anonymous_paths=list_anonymous_paths(group, view),
-        has_host_outlived_daemon=has_outlived or is_host_up(view, group),
+        has_host_outlived_daemon=has_outlived or _outlives_daemon(view, group),
     )

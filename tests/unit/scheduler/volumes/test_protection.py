@@ -211,6 +211,25 @@ def test_a_later_leader_needs_evidence_that_such_a_host_is_off(is_host_up, is_du
     assert is_failover_due(view, group_of(view)) is is_due
 
 
+@pytest.mark.parametrize(("silent_s", "is_due"), [(3.0, False), (29.9, False), (30.0, True)])
+@pytest.mark.parametrize("condition", [NodeCondition.DOWN, NodeCondition.AGENT_DOWN])
+def test_such_a_host_is_not_off_because_its_link_is_down_briefly(condition, silent_s, is_due):
+    """Its writer may have no fence, also before the node counts as down."""
+    view = with_node(lose(protected(), for_s=15.0, is_host_up=True), N1, condition=condition)
+    view = lose(store_remains(view), is_host_up=False, host_silent_since_unix_s=NOW_S - silent_s)
+    assert is_failover_due(view, group_of(view)) is is_due
+    assert ("must be silent for 30s" in (problem_of(view) or "")) is not is_due
+
+
+@pytest.mark.parametrize(("away_s", "is_host_up"), [(14.9, True), (100.0, False), (100.0, None)])
+def test_a_host_that_powers_off_after_its_daemon_fails_over_at_once(away_s, is_host_up) -> None:
+    """It was not seen up for long."""
+    view = lose(protected(), for_s=away_s, is_host_up=is_host_up)
+    view = store_remains(with_node(view, N1, condition=NodeCondition.AGENT_DOWN))
+    view = lose(view, is_host_up=False, host_silent_since_unix_s=NOW_S - 1.0)
+    assert is_failover_due(view, group_of(view))
+
+
 def test_a_host_that_was_never_found_up_fails_over_without_evidence() -> None:
     """All nodes have rebooted, and it has not; what was stored ends when it connects."""
     view = with_state(protected(), has_host_outlived_daemon=True)
