@@ -530,6 +530,8 @@ class _Node:
             if (stop := await detect_host_shutdown()) is not None:
                 # In a task that is not being cancelled, or Python 3.11.2 would raise no timeouts.
                 await asyncio.create_task(self._stop_containers(stop), name="host shutdown")
+            elif self._session.connection is not None:
+                await asyncio.create_task(self._agent.singletons.renew_before_exit(), name="leases")
             raise
         finally:
             running.cancel()

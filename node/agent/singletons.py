@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock
-from dray.cluster.node_messages import GrantReply, GrantRequest
+from dray.cluster.node_messages import GRANT_S, GrantReply, GrantRequest
 from dray.daemon.log import Logger
 from dray.errors import DrayError, InvalidRequest
 from dray.names import TaskId
@@ -27,6 +27,7 @@ from dray.node.runtime.core.signals import signal_number
 __all__ = ["NullGuard", "SingletonGuard", "SingletonLeaseManager"]
 
 RENEW_INTERVAL_S: Final = 1.0
+LAST_RENEWAL_TIMEOUT_S: Final = 0.5
 LEASE_REMAINING_MIN_S: Final = 4.0  # no container is started on a lease that expires sooner
 
 
@@ -169,6 +170,18 @@ class SingletonLeaseManager:
     def force_lease_request(self) -> None:
         """Request leases immediately: a new leader may not know them."""
         self._requested_task_ids = None
+
+    async def renew_before_exit(self) -> None:
+        """Renew the leases once more, so that the next daemon has all of their time to start."""
+        held = [task_id for task_id in self._guarded_tasks if self._lease_remaining_s(task_id) > 0]
+        until_s, claims = self._clock.boottime_s() + GRANT_S, self._leases.claims
+        self.force_lease_request()
+        self._tasks.changed.notify()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LAST_RENEWAL_TIMEOUT_S):
+                while any(key in claims and claims[key].expires_at_s < until_s for key in held):
+                    await self._leases_changed.wait(self._leases_changed.version)
+        await self._update_guard()
 
     async def wait_for_next_request(self) -> GrantRequest:
         """Return the next request when it is due, to be sent at once.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterable
 from dataclasses import replace
@@ -88,6 +89,22 @@ async def test_it_starts_when_it_is_granted(rig: Rig, guard: SeenGuard) -> None:
         await rig.assign(a_task(stop=True), entries=(ONE,))
         await rig.reached(S.STOPPED)
         assert await granted(rig) == GrantRequest(3, is_complete=True)
+
+
+@pytest.mark.parametrize("has_leader", [True, False])
+async def test_a_daemon_that_exits_leaves_a_fresh_lease(rig, guard, monkeypatch, has_leader):
+    """The guard knows it by then. Without a response the daemon exits all the same."""
+    timeout_s = 60.0 if has_leader else 0.0
+    monkeypatch.setattr("dray.node.agent.singletons.LAST_RENEWAL_TIMEOUT_S", timeout_s)
+    async with rig.daemon():
+        await rig.assign(a_task(), entries=(ONE,))
+        await rig.reason()
+        await granted(rig)
+        await rig.reached(S.RUNNING)
+        exit_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+        leader = [granted(rig)] if has_leader else []
+        await asyncio.gather(rig.agent.singletons.renew_before_exit(), *leader)
+        assert (guard.told[0].expires_at_s >= exit_s + GRANT_S) is has_leader
 
 
 async def test_what_the_guard_has_ended_starts_again(
