@@ -66,6 +66,7 @@ from dray.scheduler.leader.rebalancing import RebalancingLoop
 from dray.scheduler.leader.reencryption import reencrypt_secrets
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.scaling import ScalingLoop
+from dray.scheduler.leader.successor_images import SuccessorImages
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.monitoring.service import MonitoringService
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
@@ -522,6 +523,9 @@ class Server:
         parts.leadership.begin_term(streams)
         self._metrics.set_leading(True)
 
+        assert self._api is not None
+        environment = self._api.syncs.environment
+        successor_images = SuccessorImages(environment)
         current: SchedulingLoop | None = None
 
         def on_news(status: RoundStatus | None) -> None:
@@ -545,6 +549,7 @@ class Server:
                 store=parts.store,
                 mirror=parts.mirror,
                 streams=streams,
+                images=successor_images,
                 executor=parts.executor,
                 ids=self._ids,
                 rules=self._settings.placement_rules,
@@ -559,6 +564,7 @@ class Server:
         supervisor = LoopSupervisor(clock=self._clock, rng=self._rng, log=self._log)
         supervisor.add("nodes", lambda: parts.nodes.run(streams))
         supervisor.add("rounds", lambda: rounds().run())
+        supervisor.add("successor images", successor_images.run)
         granting = partial(streams.lease_granter.run, parts.store, term.fence, parts.mirror)
         supervisor.add("grants", granting)
         supervisor.add("scaling", lambda: self._new_scaling_loop(parts, term).run())
@@ -566,13 +572,11 @@ class Server:
         self._add_ingress(supervisor, parts, term, streams)
         self._add_syncs(supervisor, term)
         self._add_upgrades(supervisor, parts, term, streams)
-        assert self._api is not None
         for name, loop in self._api.volumes.begin_term(term.fence, term.epoch).items():
             supervisor.add(name, loop)
         supervisor.add("problems", partial(self._api.alerts.run, term.fence))
-        environment = self._api.syncs.environment
-        images = ImageCleanup(environment, self._settings.image_cleanup_percent)
-        supervisor.add("image clean-up", images.run)
+        cleanup = ImageCleanup(environment, self._settings.image_cleanup_percent)
+        supervisor.add("image clean-up", cleanup.run)
         supervisor.add("image redundancy", ImageRedundancy(environment).run)
         encryption = partial(run_encryption_changes, environment, streams.observations, term.fence)
         supervisor.add("network encryption", encryption)

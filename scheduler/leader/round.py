@@ -11,16 +11,16 @@ import asyncio
 import enum
 import math
 from collections import ChainMap, Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
-from typing import Final, cast
+from typing import Final, Protocol, cast
 
 from dray.clock import Clock
 from dray.daemon.log import Logger, SummaryLogLine, log_summary_line
 from dray.daemon.tasks import wait_for_first
 from dray.errors import AmbiguousWrite, DrayError
-from dray.model import Assignment, SlotKey, StoreRevision
+from dray.model import Assignment, ServiceKey, SlotKey, StoreRevision
 from dray.names import IdFactory
 from dray.retry import Backoff
 from dray.scheduler.access.core.admin_recovery import list_recovery_events
@@ -48,6 +48,7 @@ from dray.scheduler.planning.reconcile import (
     service_display_name,
 )
 from dray.scheduler.planning.reconcile.data.kept_volumes import VolumeReleases
+from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
 from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.events import (
@@ -97,6 +98,20 @@ MIRROR_CATCH_UP_TIMEOUT_S: Final = 2.0  # for the mirror to reach the revision o
 FAILURE_BACKOFF: Final = Backoff(first_s=0.5, max_s=2.0)
 
 
+class ImageChecker(Protocol):
+    """Brings images to nodes for the stop gate; see `successor_images`."""
+
+    checks: Mapping[ImageNeed, ImageCheck]
+
+    def request(self, needs: Set[ImageNeed], services: Set[ServiceKey]) -> None:
+        """Replace what is needed for the services of a round."""
+        ...
+
+    async def wait_changed(self) -> None:
+        """Wait until `checks` has changed since the last call."""
+        ...
+
+
 class _CommitResult(enum.Enum):
     """How a commit ended."""
 
@@ -133,6 +148,7 @@ class SchedulingLoop:
         store: Store,
         mirror: StoreCache,
         streams: NodeStreams,
+        images: ImageChecker,
         executor: ThreadPoolExecutor,
         ids: IdFactory,
         leader_name: str,
@@ -150,6 +166,7 @@ class SchedulingLoop:
             store: The store.
             mirror: The in-memory copy of the store.
             streams: The node streams, which carry reports and assignments.
+            images: Brings the images of successors to their nodes.
             executor: One thread for planning.
             ids: Generates task ids.
             leader_name: This scheduler's address, as shown in events.
@@ -162,7 +179,7 @@ class SchedulingLoop:
         """
         self._term = term
         self._store, self._mirror = store, mirror
-        self._streams = streams
+        self._streams, self._images = streams, images
         self._executor = executor
         self._id_factory = ids
         self._on_round_status = on_news
@@ -199,7 +216,7 @@ class SchedulingLoop:
 
     @property
     def pending_reasons(self) -> Mapping[SlotKey, str]:
-        """Why each unplaced slot got no node, in one sentence. Replaced, never mutated."""
+        """What each unplaced or held slot waits for, in one sentence. Replaced, never mutated."""
         return self._pending_reasons
 
     @property
@@ -256,8 +273,9 @@ class SchedulingLoop:
             self._streams.wait_changed(),
             self._mirror.wait_changed(self._last_seen_revision),
             self._clock.sleep(pause_s),
+            self._images.wait_changed(),
         )
-        return "+".join(("reports", "store", "time")[index] for index in done)
+        return "+".join(("reports", "store", "time", "images")[index] for index in done)
 
     async def _run_round(self, reason: str) -> _CommitResult:
         """Plan and commit, again after a conflict; log one line."""
@@ -311,7 +329,7 @@ class SchedulingLoop:
         if self._tasks is not None:
             self._streams.observations.traffic.resolve_revisions(self._tasks.find_task)
         now_unix_s = self._streams.read_clock()
-        observed = self._streams.observations.observed()
+        observed = replace(self._streams.observations.observed(), image_checks=self._images.checks)
         is_full = self._clock.monotonic_s() >= self._next_full_round_at_s
         wake_at_unix_s = self._wake_at_unix_s
         is_time = wake_at_unix_s is not None and now_unix_s >= wake_at_unix_s
@@ -345,6 +363,7 @@ class SchedulingLoop:
         loop = asyncio.get_running_loop()
         result = await loop.run_in_executor(self._executor, plan)
         self._round_scope, included, nodes, planned, self._step_batches = result
+        self._images.request(planned.image_needs, self._round_scope.services or frozenset())
         for failure in self._failing_projects.record_failures(
             included, planned.plan.failures, snapshot, start_s
         ):

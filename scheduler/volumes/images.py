@@ -35,13 +35,18 @@ class ImagePuller:
         failures = []
         for image in images:
             try:
-                await self._pull_one(node_id, image)
+                await self.pull_one(node_id, image)
             except DrayError as error:
                 name = image.reference.partition("@")[0]
                 failures.append(f"cannot pull {name}: {abbreviate_digests(error.message)}")
         return next(iter(failures), "")
 
-    async def _pull_one(self, node_id: NodeId, image: ServiceImage) -> None:
+    async def pull_one(self, node_id: NodeId, image: ServiceImage) -> None:
+        """Pull an image unless the node has it.
+
+        Raises:
+            DrayError: It cannot be pulled.
+        """
         login = await self._read_credentials(image.project, registry_of(image.reference))
         fetch = ImageFetch(image.reference, image.platform, login)
         request = (

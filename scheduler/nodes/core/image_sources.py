@@ -28,7 +28,7 @@ from dray.names import NodeId, TaskId
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageLookup
 
-__all__ = ["can_copy_by_name", "image_sources"]
+__all__ = ["can_copy_by_name", "image_sources", "list_image_sources"]
 
 KNOWN_SOURCES_MAX: Final = 8  # nodes whose tasks have the image
 POSSIBLE_SOURCES_MAX: Final = 64  # nodes that may have it
@@ -62,13 +62,25 @@ def image_sources(
     if task is None or record is None or node_id not in connected:
         node = snapshot.nodes.get(node_id)
         raise PermissionDenied(f"node {node.name if node else node_id} has no task {task_id}")
+    reachable = {peer: on for peer, on in connected.items() if peer not in engines_away}
+    reachable[node_id] = connected[node_id]
+    return list_image_sources(snapshot, attempts, reachable, node_id, record)
+
+
+def list_image_sources(
+    snapshot: Snapshot,
+    attempts: Mapping[TaskId, AttemptReport],
+    connected: Mapping[NodeId, Platform],
+    node_id: NodeId,
+    record: ServiceRecord,
+) -> list[tuple[NodeId, ImageLookup]]:
+    """Return the sources of a revision's image, as `image_sources` does."""
     image, node_platform = record.spec.pinned_image, connected[node_id]
     platform = image.platform or f"{node_platform.os}/{node_platform.architecture}"
     peers = [
         peer
         for peer, runs_on in connected.items()
         if peer != node_id
-        and peer not in engines_away
         and (image.platform or runs_on.architecture == node_platform.architecture)
     ]
 
@@ -76,7 +88,7 @@ def image_sources(
         for peer in peers:
             for other in snapshot.assignments[peer].tasks if peer in snapshot.assignments else ():
                 report = attempts.get(other.task_id)
-                if other.slot.project != task.slot.project or not (report and report.image_digest):
+                if other.slot.project != record.project or not (report and report.image_digest):
                     continue
                 peer_record = _find_effective_record(snapshot, other)
                 if peer_record and peer_record.local_image_names == record.local_image_names:

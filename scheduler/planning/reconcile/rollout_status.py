@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -49,8 +50,21 @@ def rollout_status_by_slot(
         may_pause=is_long or (record is not None and record.spec_entry.sleeps),
         runs_once=record is not None
         and record.spec.task.restart.condition is RestartCondition.NONE,
+        has_budget=context.snapshot.services[key].spec.dray.unavailable_max is not None,
     )
-    return {number: status_of(held.get(number, [])) for number in wanted}
+    views = {number: status_of(held.get(number, [])) for number in wanted}
+    for need, check in (context.observed.image_checks or {}).items():
+        if check.is_missing and (need.service, need.revision) == (key, target):
+            reason = f"{context.node_name(need.node_id)} {check.failure}"
+            return {number: _reject_successor(view, reason) for number, view in views.items()}
+    return views
+
+
+def _reject_successor(view: SlotRolloutStatus, reason: str) -> SlotRolloutStatus:
+    """Return a slot as if the task that the stop gate waits for had been rejected."""
+    if view.has_new_task or view.old_revision is None:
+        return view
+    return replace(view, has_failed=True, failure_reason=reason, was_rejected_by_engine=True)
 
 
 def _rollout_status_of_slot(
@@ -60,6 +74,7 @@ def _rollout_status_of_slot(
     *,
     may_pause: bool,
     runs_once: bool,
+    has_budget: bool,
 ) -> SlotRolloutStatus:
     """Return a slot as a rollout sees it; `may_pause` is as for `_has_attempt_failed`."""
     live = [item for item in items if not item.task.stop]
@@ -85,6 +100,13 @@ def _rollout_status_of_slot(
         bool(failed),
         next((attempt.reason for attempt in failed if attempt.reason), ""),
         any(attempt.state is AttemptState.REJECTED for attempt in failed),
+        needs_repair=has_budget
+        and not new
+        and any(context.observed.is_task_broken(item.task.task_id) for item in live),
+        lacks_health_check=any(
+            attempt.state is AttemptState.RUNNING and attempt.health is Health.NONE
+            for attempt in attempts
+        ),
     )
 
 

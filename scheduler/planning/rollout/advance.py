@@ -7,6 +7,9 @@ assignments each time, so a partly committed step is ordinary input to the next 
 - `parallelism` slots are replaced at once (0: all). A batch is *settled* when each of its new tasks
   is healthy or has failed; the next one begins `delay_s` later. Without a delay, the next slot
   starts as soon as any slot is done, without waiting for the slowest of the batch.
+- A task without a health check serves as soon as it starts, which proves nothing. So the first
+  batch must outlive `monitor_s` before another one begins.
+- Slots that are broken and use up the disruption budget go first: the others wait for them.
 - A new task that fails within `monitor_s` after its batch settled counts as a failure. When more
   than `failure_ratio_max` of all slots have failed: PAUSE stops the rollout, CONTINUE ignores it,
   ROLLBACK restores the old revision by the rules of `rollback`.
@@ -62,6 +65,8 @@ class SlotRolloutStatus:
         has_failed: That task has failed: it exited, was restarted, or is unhealthy.
         failure_reason: The reason that its node reported; may be empty.
         was_rejected_by_engine: The engine refused to create it.
+        needs_repair: Its old task is broken, and counts against a disruption budget.
+        lacks_health_check: Its new task runs without a health check.
     """
 
     old_revision: ServiceRevision | None = None
@@ -70,6 +75,8 @@ class SlotRolloutStatus:
     has_failed: bool = False
     failure_reason: str = ""
     was_rejected_by_engine: bool = False
+    needs_repair: bool = False
+    lacks_health_check: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,14 +312,22 @@ def _advance_batches(
     wake_at: float | None = None
     is_settled = all(entry.settled_unix_s for entry in batches)
     settled = max((entry.settled_unix_s for entry in batches), default=now_unix_s)
-    if remaining and (is_settled or not policy.delay_s):
+    proven_at = min(
+        (entry.settled_unix_s + policy.monitor_s for entry in batches if entry.settled_unix_s),
+        default=0.0,
+    )
+    if 0.0 < proven_at <= now_unix_s and verdict.state is RolloutState.RUNNING:
+        verdict = replace(verdict, is_proven=True)
+    is_repair = bool(remaining) and slots[remaining[0]].needs_repair
+    if remaining and (is_settled or is_repair or not policy.delay_s):
         due = settled + (policy.delay_s if batches else 0.0)
+        if batches and _awaits_proof(verdict, slots):
+            due = max(due, proven_at or now_unix_s + policy.monitor_s)
         if is_held:
             pass  # the next step comes when the wait is over
         elif now_unix_s >= due:
-            size = (policy.parallelism or len(remaining)) - _count_slots_being_replaced(
-                verdict, batches, slots
-            )
+            busy = _count_slots_being_replaced(verdict, batches, slots, is_repair=is_repair)
+            size = (policy.parallelism or len(remaining)) - busy
             if size > 0:
                 batches.append(RolloutBatch(tuple(remaining[:size])))
         else:
@@ -335,6 +350,12 @@ def _advance_batches(
     ]
     verdict = replace(verdict, batches=_merge_oldest_batches([*recent, *batches[-1:]]))
     return RolloutStep(verdict, target, _slots_awaiting_update(slots, verdict), wake_at)
+
+
+def _awaits_proof(verdict: RolloutVerdict, slots: Mapping[int, SlotRolloutStatus]) -> bool:
+    """Return whether only time can still show that the new revision works."""
+    is_proven = verdict.is_proven or verdict.state is RolloutState.ROLLING_BACK or verdict.canary
+    return not is_proven and any(view.lacks_health_check for view in slots.values())
 
 
 def _merge_oldest_batches(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ...]:
@@ -373,23 +394,30 @@ def _slots_for_next_batches(
     verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotRolloutStatus]
 ) -> list[int]:
     begun = {number for batch in batches for number in batch.slots} | set(verdict.failed_slots)
-    return sorted(
+    remaining = (
         number
         for number, view in slots.items()
         if view.old_revision is not None and not view.has_new_task and number not in begun
     )
+    return sorted(remaining, key=lambda number: (not slots[number].needs_repair, number))
 
 
 def _count_slots_being_replaced(
-    verdict: RolloutVerdict, batches: list[RolloutBatch], slots: Mapping[int, SlotRolloutStatus]
+    verdict: RolloutVerdict,
+    batches: list[RolloutBatch],
+    slots: Mapping[int, SlotRolloutStatus],
+    *,
+    is_repair: bool,
 ) -> int:
     """Return the number of slots that are being replaced: their new tasks do not serve yet.
 
     Some may belong to no batch: they come from steps that were committed in part, and from scaling
-    up.
+    up. A repair does not wait for slots whose old task still serves, since those may wait for it.
     """
     settled = {number for batch in batches if batch.settled_unix_s for number in batch.slots}
     begun = {number for batch in batches for number in batch.slots} - settled
+    if is_repair:
+        begun -= {n for n, view in slots.items() if view.old_revision and not view.needs_repair}
     return sum(
         (view.has_new_task or number in begun)
         and not view.is_new_task_healthy

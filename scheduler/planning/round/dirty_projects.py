@@ -32,6 +32,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import ObservedState, PlanScope, TaskIndex
+from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
 from dray.scheduler.planning.reconcile.moves import moving_slots
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys
@@ -75,6 +76,7 @@ class DirtyProjects:
         self._full_pass_projects: dict[str, None] = {}
         self._projects_with_pending_tasks: set[str] = set()
         self._projects_with_wakeup: set[str] = set()
+        self._last_image_checks: Mapping[ImageNeed, ImageCheck] = {}
         self._clock_jump_count = 0
 
     @property
@@ -118,6 +120,9 @@ class DirtyProjects:
         if before is not None:
             _enqueue(self._changed_projects, _projects_changed_in_store(before, snapshot))
         _enqueue(self._changed_projects, self._projects_with_new_reports(observed))
+        checks, self._last_image_checks = self._last_image_checks, observed.image_checks or {}
+        checked = checks.items() ^ self._last_image_checks.items()
+        _enqueue(self._changed_projects, {need.service.project for need, _ in checked})
         if nodes:
             _enqueue(self._changed_projects, _projects_with_global_services(snapshot))
         if nodes or touched:

@@ -152,7 +152,7 @@ def _volume_left_behind_event(
 def pending_reasons_and_events(
     round_plan: RoundPlan, last_reasons: Mapping[SlotKey, str]
 ) -> tuple[dict[SlotKey, str], list[EventDraft]]:
-    """Return why slots have no node, and events for those with a new reason.
+    """Return what slots wait for, and events for those with a new reason to have no node.
 
     Args:
         round_plan: The round.
@@ -182,7 +182,7 @@ def pending_reasons_and_events(
                     "no room",
                 )
             )
-    return pending, drafts
+    return {**pending, **round_plan.wait_by_slot}, drafts
 
 
 def _pending_reason(unplaced: UnplacedSlots, lost_volume_notes: Sequence[str]) -> str:

@@ -156,4 +156,6 @@ class _BisectingPlanner:
             frozenset(self.deferred_projects).union(
                 *(part.deferred_projects for part in self.partial_plans)
             ),
+            {slot: text for part in self.partial_plans for slot, text in part.wait_by_slot.items()},
+            frozenset(need for part in self.partial_plans for need in part.image_needs),
         )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.model import Epoch, ServiceKey, SlotKey
@@ -17,19 +17,21 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     Plan,
     PlanScope,
+    StatusNote,
     reconcile,
+    service_display_name,
 )
+from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.round.anonymous_volumes import (
     anonymous_volume_nodes,
     place_near_anonymous_volumes,
 )
-from dray.scheduler.planning.round.evictions import eviction_stops
-from dray.scheduler.planning.round.held_updates import hold_unplaceable_updates
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.optional_moves import drop_unplaced_rebalancing_moves
 from dray.scheduler.planning.round.steps import AssignmentStep, build_steps, needs_node
 from dray.scheduler.planning.round.stop_first import fall_back_to_stop_first
+from dray.scheduler.planning.round.stop_gate import StopGate
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["ROUND_STEPS_MAX", "RoundPlan", "plan_round", "with_leaving_tasks"]
@@ -49,6 +51,8 @@ class RoundPlan:
         steps: The changes to write.
         pending_slots: Slots that need a node and got none in this round.
         deferred_projects: Projects with steps that are left to the next round.
+        wait_by_slot: What the stop gate makes slots wait for, other than a node.
+        image_needs: The images that it waits for.
     """
 
     snapshot: Snapshot
@@ -58,6 +62,8 @@ class RoundPlan:
     steps: tuple[AssignmentStep, ...]
     pending_slots: tuple[SlotKey, ...] = ()
     deferred_projects: frozenset[str] = frozenset()
+    wait_by_slot: Mapping[SlotKey, str] = field(default_factory=dict)
+    image_needs: frozenset[ImageNeed] = frozenset()
 
     @property
     def unplaced_count(self) -> int:
@@ -88,8 +94,8 @@ def plan_round(
         scope: The part of the cluster to plan; None: everything.
         steps_max: Limit of the steps in a round, unless gangs need more.
     """
-    plan = reconcile(snapshot, observed, now_unix_s, ids, scope)
-    plan, held_back = hold_unplaceable_updates(snapshot, observed, node_columns, plan)
+    scope = scope or PlanScope(TaskIndex(snapshot))
+    plan, held = reconcile(snapshot, observed, now_unix_s, ids, scope), scope.assigned_tasks
     wanted = [
         action
         for action in plan.actions
@@ -97,7 +103,6 @@ def plan_round(
     ]
     placement = PlacementResult()
     if wanted:
-        held = TaskIndex(snapshot) if scope is None else scope.assigned_tasks
         view = node_columns.current_view(snapshot, observed)
 
         def place_all(
@@ -111,15 +116,23 @@ def plan_round(
         plan, placement = fall_back_to_stop_first(
             snapshot, node_columns, view, plan, groups, placement, scope
         )
-    if held_back:
-        placement = replace(placement, unplaced=(*placement.unplaced, *held_back))
-    actions = (*eviction_stops(snapshot, observed, placement.evictions), *plan.actions)
+    gate = StopGate(snapshot, observed, node_columns, held).decide(
+        plan.actions, placement.evictions
+    )
+    waits = {(slot.service_key, text): None for slot, text in gate.wait_by_slot.items()}
+    notes = (StatusNote(service_display_name(key), text) for key, text in waits)
+    plan = replace(plan, actions=gate.actions, notes=(*plan.notes, *notes))
+    placement = replace(placement, unplaced=(*placement.unplaced, *gate.unplaced))
+    actions = (*gate.evictions, *gate.actions)
     steps = build_steps(snapshot, observed, actions, placement, epoch=epoch, now_unix_s=now_unix_s)
     steps, left = _limit_steps(snapshot, steps, steps_max)
     begun = {step.action.task_id for step in steps} if wanted else set()
     waiting = tuple(action.slot for action in wanted if action.task_id not in begun)
-    waiting += tuple(slot for group in held_back for slot in group.slots)
-    return RoundPlan(snapshot, observed, plan, placement, tuple(steps), waiting, left)
+    waiting += tuple(slot for group in gate.unplaced for slot in group.slots)
+    needs = frozenset(gate.image_needs)
+    return RoundPlan(
+        snapshot, observed, plan, placement, tuple(steps), waiting, left, gate.wait_by_slot, needs
+    )
 
 
 def with_leaving_tasks(

@@ -525,6 +525,7 @@ class RolloutVerdict:
         failed_slots: Slots whose new task failed, ascending.
         message: One sentence on its progress, or on why it stopped.
         canary: How it moves the traffic; None: task by task.
+        is_proven: A new task has outlived `monitor_s`.
     """
 
     service: ServiceKey
@@ -536,6 +537,7 @@ class RolloutVerdict:
     failed_slots: tuple[int, ...] = ()
     message: str = ""
     canary: CanaryVerdict | None = None
+    is_proven: bool = False
 
 
 @dataclass(frozen=True, slots=True)

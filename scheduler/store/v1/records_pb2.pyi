@@ -1087,6 +1087,7 @@ class RolloutVerdict(_message.Message):
     FAILED_SLOTS_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
+    IS_PROVEN_FIELD_NUMBER: _builtins.int
     state: _cluster_pb2.RolloutState.ValueType
     """How far it is."""
     from_revision: _builtins.int
@@ -1097,6 +1098,8 @@ class RolloutVerdict(_message.Message):
     """When it began."""
     message: _builtins.str
     """One sentence on how it stands, or why it stopped."""
+    is_proven: _builtins.bool
+    """A new task has outlived the monitoring time."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
@@ -1125,10 +1128,11 @@ class RolloutVerdict(_message.Message):
         failed_slots: _abc.Iterable[_builtins.int] | None = ...,
         message: _builtins.str = ...,
         canary: Global___CanaryVerdict | None = ...,
+        is_proven: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "canary", b"canary", "failed_slots", b"failed_slots", "from_revision", b"from_revision", "message", b"message", "service", b"service", "started_unix_s", b"started_unix_s", "state", b"state", "to_revision", b"to_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "canary", b"canary", "failed_slots", b"failed_slots", "from_revision", b"from_revision", "is_proven", b"is_proven", "message", b"message", "service", b"service", "started_unix_s", b"started_unix_s", "state", b"state", "to_revision", b"to_revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -33,6 +33,7 @@ from dray.scheduler.store.core.keys import LEADER_KEY, KeyKind, prefix_of
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Committed, Conflict, Txn
 from dray.scheduler.store.mirror import StoreCache
+from tests.fakes.images import PresentImages
 
 CLOCK = SystemClock()
 LOG = get_logger("stopped leader")
@@ -103,6 +104,7 @@ async def main(endpoint: HostPort, folder: Path, ttl_s: int, *, has_fence: bool)
             store=store,
             mirror=mirror,
             streams=streams,
+            images=PresentImages(),
             executor=ThreadPoolExecutor(1),
             ids=IDS,
             leader_name="stopped",

@@ -30,6 +30,7 @@ from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Committed, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus
+from tests.fakes.images import PresentImages
 from tests.fakes.store import MemoryData
 from tests.simulation.scheduler.loop import InlineExecutor, LoopClock, VirtualLoop
 from tests.simulation.scheduler.store import Gate, SimStore, Way
@@ -192,6 +193,7 @@ class SimScheduler:
                 store=rounds_store,
                 mirror=mirror,
                 streams=streams,
+                images=PresentImages(),
                 executor=InlineExecutor(1),
                 ids=self.ids,
                 leader_name=self.name,

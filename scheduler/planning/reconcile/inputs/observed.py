@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from dray.cluster.node_messages import KeptVolumeReport
 from dray.model import (
@@ -23,7 +24,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 
-__all__ = ["NodeObservation", "ObservedState", "is_attempt_ready"]
+__all__ = ["ImageCheck", "ImageNeed", "NodeObservation", "ObservedState", "is_attempt_ready"]
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
@@ -88,6 +89,21 @@ class NodeObservation:
     kept_volumes: KeptVolumeReport | None = None
 
 
+class ImageNeed(NamedTuple):
+    """The image of a revision, on the node that is about to get one of its tasks."""
+
+    service: ServiceKey
+    revision: ServiceRevision
+    node_id: NodeId
+
+
+class ImageCheck(NamedTuple):
+    """Why a node cannot get an image (empty: it can), and whether the registry lacks it."""
+
+    failure: str = ""
+    is_missing: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class ObservedState:
     """The reports of all nodes.
@@ -101,6 +117,7 @@ class ObservedState:
         clock_jump_count: How often the leader's wall clock was set in this term.
         is_clock_set_back: Whether the last of these steps went back.
         usage: The last measurements of each task. A change of them starts no round.
+        image_checks: What nodes have confirmed of images. None, in a preview: none is waited for.
     """
 
     nodes: Mapping[NodeId, NodeObservation] = field(default_factory=dict)
@@ -111,6 +128,12 @@ class ObservedState:
     clock_jump_count: int = 0
     is_clock_set_back: bool = False
     usage: Mapping[TaskId, TaskUsage] = field(default_factory=dict)
+    image_checks: Mapping[ImageNeed, ImageCheck] | None = None
+
+    def is_task_broken(self, task_id: TaskId) -> bool:
+        """Return whether a task's last report says that it does not serve; False if unknown."""
+        attempt = self.attempts.get(task_id)
+        return attempt is not None and not is_attempt_ready(attempt)
 
     def is_task_serving(self, node_id: NodeId, task_id: TaskId) -> bool:
         """Return whether a task was reported as running and healthy, on a node that is up."""

@@ -70,6 +70,7 @@ from tests.builders import (
     node_id,
     reserving,
 )
+from tests.fakes.images import PresentImages
 from tests.fakes.store import CommitFault, MemoryData, MemoryStore
 
 DEADLINE_S = 20.0
@@ -173,6 +174,7 @@ async def leading(executor: ThreadPoolExecutor) -> AsyncIterator[World]:
         store=world.store,
         mirror=world.mirror,
         streams=streams,
+        images=PresentImages(),
         executor=executor,
         ids=RandomIds(random.Random(2).getrandbits),
         leader_name="127.0.0.1:7400",

@@ -1,0 +1,228 @@
+"""Decides which of a round's stops happen now. Every stop passes here, whatever asked for it.
+
+A task that stops before its successor starts leaves a gap. It keeps running until
+
+1. its service can spare it (`unavailable_max`), counting replicas that are down for any reason;
+2. a node can take its successor; and
+3. that node has the successor's image.
+
+A task that is known not to serve waits only for the second: its node restarts it, and nothing else
+could run. A displaced task waits only for the third, or a budget would outrank a priority.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from dray.model import (
+    GLOBAL_KINDS,
+    JOB_KINDS,
+    AffinityTarget,
+    ServiceKey,
+    ServiceSpec,
+    SlotKey,
+    UpdateOrder,
+)
+from dray.names import NodeId, TaskId, slot_name
+from dray.scheduler.planning.placement import Eviction, UnplacedSlots, place, update_cluster_view
+from dray.scheduler.planning.reconcile import (
+    Action,
+    ActionReason,
+    AssignedTask,
+    CreateTask,
+    MoveTask,
+    ObservedState,
+    StopTask,
+)
+from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
+from dray.scheduler.planning.round.evictions import eviction_stops
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
+from dray.scheduler.store.core.snapshot import Snapshot
+
+__all__ = ["GATED_REASONS", "GateDecision", "StopGate"]
+
+GATED_REASONS: Final = frozenset(
+    {
+        ActionReason.NEW_REVISION,
+        ActionReason.ROLLED_BACK,
+        ActionReason.NODE_DRAINED,
+        ActionReason.NODE_ISOLATED,
+        ActionReason.NODE_UNSUITABLE,
+        ActionReason.REBALANCED,
+    }
+)
+"""The voluntary replacements. Other stops are a user's own, repair something, or protect data."""
+_NAMED_SLOTS_MAX: Final = 3
+
+
+@dataclass(slots=True)
+class GateDecision:
+    """What happens now, and what waits.
+
+    Attributes:
+        actions: The plan's actions that may be carried out.
+        evictions: The stops of displaced tasks that may be carried out.
+        unplaced: The slots whose successors would have no node.
+        wait_by_slot: What other slots wait for, and how to end the wait.
+        image_needs: The images that they wait for.
+    """
+
+    actions: tuple[Action, ...] = ()
+    evictions: tuple[StopTask, ...] = ()
+    unplaced: tuple[UnplacedSlots, ...] = ()
+    wait_by_slot: dict[SlotKey, str] = field(default_factory=dict)
+    image_needs: set[ImageNeed] = field(default_factory=set)
+
+
+class StopGate:
+    """The gate of one round."""
+
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        observed: ObservedState,
+        node_columns: ClusterViewBuilder,
+        assigned: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]],
+    ) -> None:
+        """Store what the round is planned from."""
+        self._snapshot = snapshot
+        self._observed = observed
+        self._node_columns = node_columns
+        self._assigned = assigned
+        self._decision = GateDecision()
+        self._down_slots: dict[ServiceKey, set[int]] = {}
+
+    def decide(self, actions: Sequence[Action], evictions: Sequence[Eviction]) -> GateDecision:
+        """Return the actions and evictions that pass, and why the others wait."""
+        gaps = [move for move in map(_find_gap, actions) if move and not self._is_job(move)]
+        spared = [move for move in gaps if self._claim_budget(move)]
+        targets = self._place_successors(spared)
+        passed = {
+            move.slot
+            for move in spared
+            if move.slot in targets and self._can_start(move, targets[move.slot])
+        }
+        held = {move.old_task_id for move in gaps if move.slot not in passed}
+        self._decision.actions = tuple(
+            action
+            for action in actions
+            if (action.old_task_id if isinstance(action, MoveTask) else action.task_id) not in held
+        )
+        if evictions:
+            starts = {a.slot: a for a in actions if isinstance(a, CreateTask | MoveTask)}
+            ready = [e for e in evictions if self._has_image(starts[e.slot], e.node_id)]
+            self._decision.evictions = tuple(eviction_stops(self._snapshot, self._observed, ready))
+        return self._decision
+
+    def _is_job(self, move: MoveTask) -> bool:
+        return self._snapshot.services[move.slot.service_key].spec.mode.kind in JOB_KINDS
+
+    def _claim_budget(self, move: MoveTask) -> bool:
+        """Return whether a service can spare a slot, and if so count the slot as down."""
+        key = move.slot.service_key
+        spec = self._snapshot.services[key].spec
+        if spec.dray.unavailable_max is None or self._observed.is_task_broken(move.old_task_id):
+            return True
+        if key not in self._down_slots:
+            self._down_slots[key] = self._list_down_slots(key, spec)
+        down = self._down_slots[key]
+        # A budget of 0 forbids moves, but a stop-first update needs one.
+        if len(down) - (move.slot.slot in down) < max(1, spec.dray.unavailable_max):
+            down.add(move.slot.slot)
+            return True
+        others = sorted(down - {move.slot.slot})[:_NAMED_SLOTS_MAX]
+        names = ", ".join(slot_name(key.service, number) for number in others)
+        self._decision.wait_by_slot[move.slot] = (
+            f"{names} must serve first; to go on without that, raise x-dray.unavailable_max"
+        )
+        return False
+
+    def _list_down_slots(self, key: ServiceKey, spec: ServiceSpec) -> set[int]:
+        tasks = self._assigned.get(key, {})
+        numbers = tasks if spec.mode.kind in GLOBAL_KINDS else range(1, spec.mode.replicas + 1)
+        return {
+            number
+            for number in numbers
+            if not any(
+                not item.task.stop
+                and self._observed.is_task_serving(item.node_id, item.task.task_id)
+                for item in tasks.get(number, ())
+            )
+        }
+
+    def _place_successors(self, moves: Sequence[MoveTask]) -> dict[SlotKey, NodeId]:
+        """Return the nodes that successors would get once all these old tasks have exited."""
+        snapshot, columns = self._snapshot, self._node_columns
+        targets = {move.slot: move.pinned_to or move.old_node_id for move in moves}
+        groups = [
+            replace(group, gang_name="", colocation_group=None)
+            for group in build_task_groups(snapshot, moves)
+            if not _requires_colocation(group.spec)
+        ]
+        if not groups:
+            return targets
+        view = columns.current_view(snapshot, self._observed)
+        nodes = [columns.node_without_tasks(snapshot, *item) for item in _group_by_node(moves)]
+        trial = place(update_cluster_view(view, [node for node in nodes if node]), groups)
+        targets |= {placed.slot: placed.node_id for placed in trial.placed}
+        targets |= {eviction.slot: eviction.node_id for eviction in trial.evictions}
+        evicting = {eviction.slot.service_key for eviction in trial.evictions}
+        self._decision.unplaced = tuple(
+            group for group in trial.unplaced if group.slots[0].service_key not in evicting
+        )
+        unplaced = {slot for group in self._decision.unplaced for slot in group.slots}
+        return {slot: node_id for slot, node_id in targets.items() if slot not in unplaced}
+
+    def _can_start(self, move: MoveTask, node_id: NodeId) -> bool:
+        """Return whether a successor's image is on its node, or nothing is lost if it is not."""
+        if self._observed.is_task_broken(move.old_task_id):
+            return True
+        key, find = move.slot.service_key, self._snapshot.service_revision
+        tasks = self._assigned[key][move.slot.slot]
+        old = next(item.task for item in tasks if item.task.task_id == move.old_task_id)
+        before, after = find(key, old.service_revision), find(key, move.service_revision)
+        is_same = before and after and before.local_image_names == after.local_image_names
+        return (bool(is_same) and node_id == move.old_node_id) or self._has_image(move, node_id)
+
+    def _has_image(self, start: CreateTask | MoveTask, node_id: NodeId) -> bool:
+        """Return whether a node has confirmed an image; if not, request it."""
+        if self._observed.image_checks is None:
+            return True
+        need = ImageNeed(start.slot.service_key, start.service_revision, node_id)
+        check = self._observed.image_checks.get(need)
+        if check is not None and not check.failure:
+            return True
+        self._decision.image_needs.add(need)
+        node = self._snapshot.nodes.get(node_id)
+        state = "is pulling the image" if check is None else check.failure
+        self._decision.wait_by_slot[start.slot] = (
+            f"{node.name if node else node_id} {state}; no task stops until it is there, "
+            "except by `dray stop`"
+        )
+        return False
+
+
+def _find_gap(action: Action) -> MoveTask | None:
+    """Return the voluntary replacement for which an action stops a task first, or None."""
+    move = action.next_move if isinstance(action, StopTask) else action
+    if not isinstance(move, MoveTask) or move.order is not UpdateOrder.STOP_FIRST:
+        return None
+    return move if move.reason in GATED_REASONS else None
+
+
+def _group_by_node(moves: Iterable[MoveTask]) -> Iterable[tuple[NodeId, set[TaskId]]]:
+    leaving: defaultdict[NodeId, set[TaskId]] = defaultdict(set)
+    for move in moves:
+        leaving[move.old_node_id].add(move.old_task_id)
+    return leaving.items()
+
+
+def _requires_colocation(spec: ServiceSpec) -> bool:
+    """Return whether a service must run beside others, which the trial may have taken away."""
+    return bool(spec.task.lenders) or any(
+        rule.target is AffinityTarget.SERVICE and rule.required and not rule.anti
+        for rule in spec.dray.affinities
+    )
