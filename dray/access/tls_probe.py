@@ -46,7 +46,7 @@ def probe_scheduler(address: HostPort, tls: Tls) -> ProbeResult:
         tls: The client certificate, trusted CAs and server name.
 
     Raises:
-        Unavailable: The address is unreachable.
+        Unavailable: The address is unreachable, or its server does not respond.
         FailedPrecondition: The server is not a scheduler with a cluster-issued certificate, or the
             local clock is wrong.
     """
@@ -66,6 +66,12 @@ def probe_scheduler(address: HostPort, tls: Tls) -> ProbeResult:
             if CA_ORGANIZATION_NAME.encode() in _fetch_server_certificate(address):
                 return ProbeResult.OTHER_CLUSTER
             raise _make_not_scheduler_error(address) from error
+        except TimeoutError as error:
+            raise Unavailable(
+                f"{address} accepts connections, but does not respond",
+                retryable=False,
+                hint="retry; if it lasts, check the load and the scheduler's log on that host",
+            ) from error
         except OSError as error:
             if getattr(error, "reason", "") == "WRONG_VERSION_NUMBER":
                 raise _make_no_tls_error(address) from error
