@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import islice
 from typing import Any, Final
 
 from dray.model import SlotKey
 from dray.names import ID_BYTES, TaskId, id_text
+from dray.views import Role
 
 __all__ = ["extract_request_fields", "extract_task_fields"]
 
 _VALUE_CHARS_MAX: Final = 256  # requests are logged before they are validated
+_ROLE_NAMES: Final = {role.value: role.name.lower() for role in Role}
 _TARGETS: Final = ("start.target", "options.target", "target.target")
 _PATHS_BY_FIELD: Final = {
     "service": ("service", *(f"{target}.service" for target in _TARGETS)),
@@ -19,12 +22,21 @@ _PATHS_BY_FIELD: Final = {
     "image": ("image.reference",),
     "account": ("user", "user.name"),
 }
+_LIST_PATH_BY_FIELD: Final = {
+    "service": "query.services",
+    "volume": "removal.volumes",
+    "image": "removal.images",
+    "projects": "user.projects",
+    "allowed": "user.allowed",
+}
 
 
 def extract_request_fields(request: Any, project: str) -> dict[str, str]:
     """Return the names in a request. Commands and paths are omitted: they can contain secrets."""
-    services = _read_path(request, "query.services") or ()
-    fields = {"project": project, "service": ",".join(services)}
+    fields = {"project": project}
+    for name, path in _LIST_PATH_BY_FIELD.items():
+        fields[name] = ",".join(islice(_read_path(request, path) or (), _VALUE_CHARS_MAX))
+    fields["role"] = _ROLE_NAMES.get(_read_path(request, "user.role"), "")
     for name, paths in _PATHS_BY_FIELD.items():
         for path in paths:
             if isinstance(text := _read_path(request, path), str) and text:
