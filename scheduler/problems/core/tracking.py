@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
@@ -16,6 +17,7 @@ RECOVERY_S: Final = 30.0  # without a symptom; also the time that nodes get to f
 TEXT_REFRESH_S: Final = 60.0  # a message that keeps changing is not stored more often
 # The log is one value in the store.
 OPEN_PROBLEMS_MAX: Final = 300
+RESERVED_PER_PROJECT: Final = 3
 ENDED_PROBLEMS_MAX: Final = 300
 ENDED_TTL_S: Final = 7 * 86_400.0
 TEXT_BYTES_MAX: Final = 400
@@ -118,12 +120,22 @@ def _shorten(problem: Problem, since_unix_s: float) -> Problem:
 def _limit_new_problems(
     due: dict[_Key, Problem], lasting: set[_Key], now_unix_s: float
 ) -> dict[_Key, Problem]:
-    """Leave out new problems of projects that do not fit, and count them in one of their own."""
+    """Leave out new problems that do not fit, and count them in one of their own."""
     new = [key for key in due if key not in lasting]
-    excess = new[max(0, OPEN_PROBLEMS_MAX - len(lasting)) :]
-    # One project with many problems must not hide those of nodes; they have half as many more.
-    reserve = max(0, OPEN_PROBLEMS_MAX * 3 // 2 - len(lasting) - (len(new) - len(excess)))
-    hidden = set(excess) - set([key for key in excess if not due[key].project][:reserve])
+    free = max(0, OPEN_PROBLEMS_MAX - len(lasting))
+    # One project must not hide the problems of others, or of nodes. So half as many more are
+    # reserved, in turn for nodes and for the projects that have fewest.
+    counts = Counter(due[key].project for key in (*lasting, *new[:free]) if key in due)
+    rank_by_key = {}
+    for key in new[free:]:
+        project = due[key].project
+        rank_by_key[key] = counts[project] if project else -1
+        counts[project] += 1
+    reserve = max(0, OPEN_PROBLEMS_MAX * 3 // 2 - len(lasting) - len(new[:free]))
+    ranked = sorted(rank_by_key, key=rank_by_key.__getitem__)
+    hidden = rank_by_key.keys() - {
+        key for key in ranked[:reserve] if rank_by_key[key] < RESERVED_PER_PROJECT
+    }
     if not hidden:
         return due
     message = f"{len(hidden)} more problems are not listed"

@@ -114,3 +114,15 @@ def test_a_project_with_many_problems_hides_no_node():
     assert len(listed) == OPEN_PROBLEMS_MAX + 2
     assert (listed[-2].message, listed[-1].subject) == ("700 more problems are not listed", "n1")
     assert len(encode(story.log)) < 200_000
+
+
+def test_a_project_with_many_problems_hides_no_other_project():
+    """Not even beside a second one with many."""
+    story = Story()
+    many = [
+        Symptom("job", 0.0, Problem("job", f"{project}/{number}", project))
+        for project in ("blog", "wiki")
+        for number in range(1_000)
+    ]
+    story.poll(2, *many)
+    assert WEB.problem.subject in {item.subject for item in story.poll(32, *many, WEB)}
