@@ -153,7 +153,9 @@ def parse_certificate_secret(content: bytes, host: str, now_unix_s: float) -> Ce
     except _PARSE_ERRORS as error:
         raise InvalidRequest(f"the secret cannot be read: {error}") from error
     if not _is_supported_key(key) or any(
-        certificate.serial_number <= 0 for certificate in (leaf, *intermediates)
+        certificate.serial_number <= 0
+        or certificate.public_key_algorithm_oid == x509.PublicKeyAlgorithmOID.RSASSA_PSS
+        for certificate in (leaf, *intermediates)
     ):
         raise InvalidRequest("the secret has a key or certificate of a type that browsers reject")
     if not is_its_key:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
+from urllib.parse import unquote
 
 from dray.compose.checks.sharing import find_pattern_problem
 from dray.model import IngressRoute, IngressScheme, ServiceSpec
@@ -43,7 +44,8 @@ class RouteConflict(NamedTuple):
 def find_route_conflicts(services: Iterable[tuple[str, ServiceSpec]]) -> Iterator[RouteConflict]:
     """Yield the routes that an earlier service has already.
 
-    A service may have one host name and path in clear text and over TLS.
+    A service may have one host name and path in clear text and over TLS. Proxies match paths in
+    any letter case.
 
     Args:
         services: Names, as messages have them, and services.
@@ -52,7 +54,7 @@ def find_route_conflicts(services: Iterable[tuple[str, ServiceSpec]]) -> Iterato
     for name, service in services:
         for position, route in enumerate(service.dray.ingress):
             for host, path in route.claims:
-                owner, schemes = owners.setdefault((host, path), (name, set()))
+                owner, schemes = owners.setdefault((host, unquote(path).lower()), (name, set()))
                 if owner != name or route.scheme in schemes:
                     usage = (
                         "used twice by this service"

@@ -227,9 +227,10 @@ def _build_redirect_routes(
 ) -> list[Json]:
     """Return the redirect routes for `redirect_from` host names."""
     return [
-        _redirect_route([*route.redirect_from], f"{scheme}://{route.host}", condition or {})
+        _redirect_route(names, f"{scheme}://{route.host}", condition or {})
         for route in (target.route for target in targets)
-        if route.redirect_from
+        for is_wildcard in (False, True)
+        if (names := [name for name in route.redirect_from if (name[0] == "*") is is_wildcard])
     ]
 
 
@@ -288,6 +289,8 @@ def _build_routes(
         else:
             handlers = _build_own_handlers(target, proxy)
             routes.append({"match": [match], "handle": handlers, "terminal": True})
+    # A wildcard redirect takes no requests from an exact name.
+    routes.sort(key=lambda item: all(name[0] == "*" for name in item["match"][0]["host"]))
     routes += [*after, {"handle": [{"handler": "static_response", "status_code": 404}]}]
     if shared:
         for item in routes:

@@ -63,3 +63,19 @@ def test_port_80_answers_challenges_first_and_sends_the_rest_to_https() -> None:
     assert plain["match"] == [{"host": ["b.test"]}]
     assert rest["handle"][0]["status_code"] == 308
     assert len(_servers(IngressConfig())["http"]["routes"]) == 1
+
+
+def test_a_wildcard_redirect_takes_no_requests_from_an_exact_name():
+    """The exact name may be another project's."""
+    blog = IngressRoute("blog.test", 80, redirect_from=("*.shop.test", "www.blog.test"))
+    targets = (
+        IngressTarget(WEB, "", blog),
+        IngressTarget(WEB, "", IngressRoute("a.shop.test", 80)),
+    )
+    routes = _servers(IngressConfig(targets))["https"]["routes"][:-1]
+    assert [route["match"][0]["host"] for route in routes] == [
+        ["www.blog.test"],
+        ["a.shop.test"],
+        ["blog.test"],
+        ["*.shop.test"],
+    ]

@@ -1,7 +1,7 @@
 """Keeps the projects that share a host name from taking each other's requests.
 
-This mirrors the order of the proxy's routes (`node/ingress/core/caddy.py`): redirects, then exact
-names before wildcards, then longer paths, which match in any case.
+This mirrors the order of the proxy's routes (`node/ingress/core/caddy.py`): exact names before
+wildcards, then redirects, then longer paths, which match in any case.
 """
 
 from __future__ import annotations
