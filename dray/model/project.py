@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.model.backups import BackupPolicy
+from dray.model.container import ContainerSpec, MountKind
 from dray.model.extensions import PackingPolicy
 from dray.model.service import ServiceSpec
 from dray.model.values import StringMap
@@ -93,6 +94,15 @@ def is_everywhere(path: str) -> bool:
     path = path.rstrip("/") or "/"
     return path in _SYSTEM_PATHS or any(
         path == prefix or path.startswith(f"{prefix}/") for prefix in _SYSTEM_PATH_PREFIXES
+    )
+
+
+def has_data(container: ContainerSpec) -> bool:
+    """Return whether a container may write to a named volume or to a directory of its host."""
+    return any(
+        mount.source and not mount.read_only and not is_everywhere(mount.source)
+        for mount in container.mounts
+        if mount.kind in (MountKind.VOLUME, MountKind.BIND)
     )
 
 

@@ -157,6 +157,7 @@ class AttemptReport:
             older nodes.
         short_runs_s: Durations of its last consecutive short runs, oldest first
             (`dray.cluster.crash_loops`). Empty: the last run was healthy, or the node is older.
+        interruption: Why dray or a reboot ended its last container; empty: it ended by itself.
     """
 
     task_id: TaskId
@@ -175,6 +176,7 @@ class AttemptReport:
     image_digest: str = ""
     restarts_total: int = 0
     short_runs_s: tuple[float, ...] = ()
+    interruption: str = ""
 
     @property
     def is_asleep(self) -> bool:

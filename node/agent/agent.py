@@ -761,9 +761,12 @@ class Agent:
         )
 
     def _excuse_failed_checks(self, container: Container, state: TaskState | None) -> Container:
-        """Return a container with its task's health, if a backup's pause made its checks fail."""
+        """Return a container with its task's health, if its checks were paused or did not run."""
         health = Health.STARTING if state is None or state.health is Health.NONE else state.health
-        if health is Health.UNHEALTHY or not self.pauses.explains_failed_checks(container):
+        # The engine lists five checks, so it may list none that ran.
+        is_unknown = container.health is Health.STARTING and health is not Health.STARTING
+        is_paused = health is not Health.UNHEALTHY and self.pauses.explains_failed_checks(container)
+        if not (is_unknown or is_paused):
             return container
         self._excused_container_ids.add(container.container_id)
         self._container_excused.notify()

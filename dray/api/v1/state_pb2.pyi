@@ -601,6 +601,7 @@ class AttemptReport(_message.Message):
     IMAGE_DIGEST_FIELD_NUMBER: _builtins.int
     RESTARTS_TOTAL_FIELD_NUMBER: _builtins.int
     SHORT_RUNS_S_FIELD_NUMBER: _builtins.int
+    INTERRUPTION_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task. Refused when absent."""
     attempt: _builtins.int
@@ -633,6 +634,10 @@ class AttemptReport(_message.Message):
     """Digest that the image reference was resolved to; empty before PULLING is done."""
     restarts_total: _builtins.int
     """How often a container of the task ended by itself and was restarted. 0 from older nodes."""
+    interruption: _builtins.str
+    """Why its last container was ended by dray or a reboot. Such a task restarts at once, so no
+    report may show that end. Empty: it ended by itself, or that is unknown.
+    """
     @_builtins.property
     def short_runs_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """How many seconds its last containers ran that ended early one after another, oldest first; at
@@ -658,10 +663,11 @@ class AttemptReport(_message.Message):
         image_digest: _builtins.str = ...,
         restarts_total: _builtins.int = ...,
         short_runs_s: _abc.Iterable[_builtins.float] | None = ...,
+        interruption: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "next_attempt_unix_s", b"next_attempt_unix_s", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "next_attempt_unix_s", b"next_attempt_unix_s", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015

@@ -284,6 +284,7 @@ class RestartRules:
 
     restart: RestartPolicy
     is_job: bool = False
+    has_data: bool = False
 
 
 class StopCause(enum.Enum):
@@ -338,6 +339,7 @@ class TaskState:
         oom_kills_total: How often a container exited after the kernel had killed for memory.
         short_runs_s: Run times of the last containers that exited early; see `crash_loops`.
         service_revision: Its revision, which its logs need once it is unassigned; 0: unknown.
+        interruption: Why dray or a reboot ended the previous attempt; empty: it ended by itself.
     """
 
     task_id: TaskId
@@ -366,6 +368,7 @@ class TaskState:
     oom_kills_total: int = 0
     short_runs_s: tuple[float, ...] = ()
     service_revision: int = 0
+    interruption: str = ""
 
     @property
     def has_attempt_ended(self) -> bool:
@@ -657,8 +660,13 @@ def _on_health_observed(
 
 
 def _should_stop_unhealthy(rules: RestartRules) -> bool:
-    """Return whether to stop an unhealthy container; not if the service would never restart."""
-    return rules.is_job or rules.restart.condition is not RestartCondition.NONE
+    """Return whether to stop an unhealthy container.
+
+    Not if it would never restart, or if it has data: a database under load fails slow checks
+    while it accepts writes, and its recovery takes longer still.
+    """
+    restarts = rules.restart.condition is not RestartCondition.NONE
+    return rules.is_job or (restarts and not rules.has_data)
 
 
 def _handle_unhealthy(
@@ -823,6 +831,7 @@ def _end_attempt(
         failures=failures,
         deadline_at_s=None,
         short_runs_s=runs_s if has_crashed else (),
+        interruption="" if is_own else reason[:REASON_LENGTH_MAX],
     )
     if not state.is_wanted:
         return ended
@@ -868,6 +877,7 @@ def _begin_next_attempt(
         oom_kills_total=state.oom_kills_total,
         short_runs_s=state.short_runs_s,
         service_revision=state.service_revision,
+        interruption=state.interruption,
     )
 
 
@@ -960,4 +970,5 @@ def build_attempt_report(state: TaskState) -> AttemptReport:
         image_digest=state.image_digest,
         restarts_total=state.restarts_total,
         short_runs_s=state.short_runs_s,
+        interruption=state.interruption,
     )

@@ -21,6 +21,7 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.model import AttemptReport, AttemptState, Health, RestartPolicy, ServiceKey
+from dray.model.project import has_data
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import (
@@ -154,7 +155,7 @@ class TaskTable:
         for task in assigned.assignment.tasks:
             entry = assigned.get_spec_entry(task)
             self._rules_by_task[task.task_id] = RestartRules(
-                entry.template.restart, is_job=entry.is_job
+                entry.template.restart, entry.is_job, has_data(entry.template.container)
             )
 
     def get_restart_rules(self, task_id: TaskId) -> RestartRules:
@@ -367,5 +368,7 @@ def _annotate_unsaved_reports(
     for task_id, before in persisted.items():
         after = current.get(task_id)
         is_new = after is not None and (after.attempt, after.state) > (before.attempt, before.state)
+        if is_new and before.state is AttemptState.RUNNING:  # its container no longer serves
+            before = replace(before, health=Health.UNHEALTHY)
         reports[task_id] = replace(before, reason=reason[:REASON_LENGTH_MAX]) if is_new else before
     return reports

@@ -60,6 +60,7 @@ class ActionReason(enum.Enum):
     NODE_REMOVED = "node removed"
     NODE_DRAINED = "node drained"
     ENGINE_UNAVAILABLE = "engine unavailable"
+    DISK_FULL = "disk full"
     DUPLICATE = "slot held twice"
     NOT_NEEDED = "another task of the slot serves"
     NODE_UNSUITABLE = "node no longer fits"

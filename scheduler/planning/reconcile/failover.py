@@ -13,6 +13,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 __all__ = [
     "FAILOVER_DELAY_NOTE_SUFFIX",
     "describe_failover_delays",
+    "is_blocked_by_full_disk",
     "is_blocked_by_unresponsive_engine",
 ]
 
@@ -36,6 +37,19 @@ def is_blocked_by_unresponsive_engine(
         return not attempt.is_asleep
     runs_once = spec.mode.kind in JOB_KINDS or spec.task.restart.condition is RestartCondition.NONE
     return not runs_once and attempt.health in (Health.STARTING, Health.UNHEALTHY)
+
+
+def is_blocked_by_full_disk(
+    context: PlanningContext, spec: ServiceSpec, item: AssignedTask
+) -> bool:
+    """Return whether a task that is to restart does not serve, on a node whose disk is full."""
+    runs_once = spec.mode.kind in JOB_KINDS or spec.task.restart.condition is RestartCondition.NONE
+    if runs_once or not context.is_disk_full(item.node_id):
+        return False
+    attempt = context.latest_attempt(item)
+    if attempt is None or attempt.is_asleep or context.has_reported_final_exit(item):
+        return False
+    return attempt.state is not AttemptState.RUNNING or attempt.health is Health.UNHEALTHY
 
 
 def describe_failover_delays(context: PlanningContext, service: ServiceKey) -> Iterator[str]:

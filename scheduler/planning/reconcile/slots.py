@@ -29,7 +29,10 @@ from dray.scheduler.planning.reconcile.actions import (
     MoveTask,
     StopTask,
 )
-from dray.scheduler.planning.reconcile.failover import is_blocked_by_unresponsive_engine
+from dray.scheduler.planning.reconcile.failover import (
+    is_blocked_by_full_disk,
+    is_blocked_by_unresponsive_engine,
+)
 from dray.scheduler.planning.reconcile.inputs.observed import is_attempt_ready
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -146,6 +149,7 @@ class UnchangedSlotCheck:
             and not context.is_drained(node_id)
             and not context.is_isolated(node_id)
             and not context.is_engine_unavailable(node_id)
+            and not context.is_disk_full(node_id)
             and not (self._spec.dray.singleton and context.has_singleton_lease_expired(node_id))
             and _is_node_still_eligible(context, self._spec, node_id)
         )
@@ -391,8 +395,9 @@ def _update_order(
     if reason is ActionReason.NODE_DOWN:
         may_return = slot.may_run_two_tasks and not context.has_reported_final_exit(item)
         return UpdateOrder.START_FIRST if may_return else UpdateOrder.STOP_FIRST
-    if slot.may_run_two_tasks and context.is_engine_unavailable(item.node_id):
-        return UpdateOrder.START_FIRST  # the node could not stop it
+    is_stuck = reason is ActionReason.DISK_FULL or context.is_engine_unavailable(item.node_id)
+    if slot.may_run_two_tasks and is_stuck:
+        return UpdateOrder.START_FIRST  # the node could not stop it, or not report that
     is_planned = reason in _PLANNED_MOVE_REASONS or (
         reason is ActionReason.NODE_UNSUITABLE and slot.pinned_to is None
     )
@@ -417,6 +422,8 @@ def _reason_to_move(
         return ActionReason.NODE_UNSUITABLE if item.node_id != slot.pinned_to else None
     if slot.spec is not None and is_blocked_by_unresponsive_engine(context, slot.spec, item):
         return ActionReason.ENGINE_UNAVAILABLE
+    if slot.spec and slot.may_run_two_tasks and is_blocked_by_full_disk(context, slot.spec, item):
+        return ActionReason.DISK_FULL
     if slot.may_leave_node and context.is_drained(item.node_id):
         return ActionReason.NODE_DRAINED
     if context.is_isolated(item.node_id) and (slot.may_leave_node or not slot.has_shared_data):

@@ -54,6 +54,7 @@ class _TaskProblem(enum.Enum):
     IMAGE_PULL_FAILED = "image not pulled"
     UNHEALTHY = "task unhealthy"
     CRASH_LOOP = "crash loop"
+    INTERRUPTED = "task interrupted"
 
 
 _PHRASE_BY_PROBLEM: Final[Mapping[_TaskProblem, str]] = {
@@ -62,6 +63,7 @@ _PHRASE_BY_PROBLEM: Final[Mapping[_TaskProblem, str]] = {
     _TaskProblem.IMAGE_PULL_FAILED: "cannot pull its image",
     _TaskProblem.UNHEALTHY: "is unhealthy",
     _TaskProblem.CRASH_LOOP: "is in a crash loop",
+    _TaskProblem.INTERRUPTED: "was restarted",
 }
 
 
@@ -128,7 +130,9 @@ class TaskFailureEvents:
 def _problems_of(report: AttemptReport) -> tuple[_TaskProblem, ...]:
     """Return a task's problems; a crash loop is reported when one of its containers exits."""
     kind = _problem_from_state(report)
-    kinds = () if kind is None else (kind,)
+    kinds: tuple[_TaskProblem, ...] = () if kind is None else (kind,)
+    if report.interruption and report.state is AttemptState.RUNNING:
+        kinds += (_TaskProblem.INTERRUPTED,)
     is_loop = len(report.short_runs_s) >= CRASH_LOOP_MIN_RUNS and report.next_attempt_unix_s > 0
     return (*kinds, _TaskProblem.CRASH_LOOP) if is_loop else kinds
 
@@ -165,6 +169,7 @@ def _task_problem_event(
     again = f" at attempt {report.attempt}" if report.attempt > 1 else ""
     code = "" if report.exit_code is None else f"exit code {report.exit_code}"
     detail = report.reason if code in report.reason else f"{code}: {report.reason}".strip(": ")
+    detail = report.interruption if kind is _TaskProblem.INTERRUPTED else detail
     message = f"{subject}{more} {_PHRASE_BY_PROBLEM[kind]}{again}" + (
         f": {detail}" if detail else ""
     )

@@ -10,6 +10,8 @@ from dray.model import (
     AttemptReport,
     AttemptState,
     FailureAction,
+    Fault,
+    FaultKind,
     Health,
     Mount,
     MountKind,
@@ -156,6 +158,22 @@ def test_dead_and_unstarted_tasks_leave_a_node_without_an_engine(state, health):
     assert plan_without_engine(world, number, ENGINE_UNRESPONSIVE_GRACE_S - 1.0).actions == ()
     (move,) = plan_without_engine(world, number).actions
     assert (move.reason, move.order) == (ActionReason.ENGINE_UNAVAILABLE, UpdateOrder.START_FIRST)
+
+
+@pytest.mark.parametrize("has_data", [False, True])
+@pytest.mark.parametrize("health", [Health.HEALTHY, Health.UNHEALTHY])
+def test_only_a_dead_task_without_data_leaves_a_full_disk(health, has_data):
+    """Its node cannot restart it."""
+    mounts = (Mount(MountKind.VOLUME, "data", "/data"),) * has_data
+    world, number, task = settled(a_service(container=replace(a_container(), mounts=mounts)))
+    report(world, task, health=health)
+    seen = world.observed()
+    full = replace(seen.nodes[node_id(number)], faults=(Fault(FaultKind.DISK_FULL, 0.0, ""),))
+    seen = replace(seen, nodes={**seen.nodes, node_id(number): full})
+    actions = reconcile(world.snapshot(), seen, 0.0, world.ids).actions
+    moves = [(ActionReason.DISK_FULL, UpdateOrder.START_FIRST)]
+    is_stuck = health is Health.UNHEALTHY and not has_data
+    assert [(move.reason, move.order) for move in actions] == (moves if is_stuck else [])
 
 
 def test_what_stays_on_a_node_without_an_engine():

@@ -72,7 +72,8 @@ _CHECK_KIND_BY_KEYWORD: Final[Mapping[str, HealthcheckKind]] = {
     "CMD-SHELL": HealthcheckKind.SHELL,
 }
 _CHECK_NOT_RUN_PATTERN: Final = re.compile(
-    r"containerd\.sock|(?:: unavailable|ttrpc: closed)(?:: unknown)?$"
+    r"^timed out starting health check|containerd\.sock"
+    r"|(?:: unavailable|ttrpc: closed)(?:: unknown)?$"
 )
 _HEALTH_STATUS_PATTERN: Final = re.compile(r"\((?:health: )?(starting|healthy|unhealthy)\)")
 _RFC3339_PATTERN: Final = re.compile(
@@ -152,8 +153,8 @@ def _parse_volumes(data: EngineJson) -> tuple[MountedVolume, ...]:
 def _parse_health(health_state: EngineJson) -> tuple[Health, str]:
     """Return a container's health, and how its check failed if it is unhealthy.
 
-    While containerd is unreachable the engine cannot run checks, counts them as failed and reports
-    all containers as unhealthy. The last check that could run counts then.
+    While containerd is unreachable or slow the engine cannot run checks, counts them as failed and
+    reports all containers as unhealthy. The last check that could run counts then.
     """
     health = _HEALTH_BY_STATUS.get(health_state.get("Status", ""), Health.NONE)
     if health is not Health.UNHEALTHY:

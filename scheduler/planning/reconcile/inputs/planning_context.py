@@ -15,6 +15,7 @@ from dray.model import (
     AttemptReport,
     AttemptState,
     Availability,
+    FaultKind,
     NodeCondition,
     ServiceKey,
     ServiceRecord,
@@ -134,6 +135,11 @@ class PlanningContext:
         return since_unix_s > 0 and self.has_passed_else_wake_at(
             since_unix_s + ENGINE_UNRESPONSIVE_GRACE_S
         )
+
+    def is_disk_full(self, node_id: NodeId) -> bool:
+        """Return whether a node reports that its disk is full."""
+        node = self.node_observation(node_id)
+        return node is not None and any(fault.kind is FaultKind.DISK_FULL for fault in node.faults)
 
     def is_isolated(self, node_id: NodeId) -> bool:
         """Return whether a node's peers cannot reach it."""

@@ -413,3 +413,19 @@ def test_oom_kills_outlast_their_container() -> None:
         state = run(run(replace(state, state=S.RUNNING), exited), WaitElapsed())
     samples = {sample.metric.name: sample.value for sample in list_restart_samples([state])}
     assert samples == {"dray_task_restarts_total": 3, "dray_task_oom_kills_total": 2}
+
+
+def test_an_unhealthy_container_with_data_keeps_running():
+    """It only leaves the traffic."""
+    rules = RestartRules(RestartPolicy(RestartCondition.ANY), has_data=True)
+    state = run(a_state(S.RUNNING), HealthObserved(Health.UNHEALTHY), rules=rules)
+    assert (state.state, state.health) == (S.RUNNING, Health.UNHEALTHY)
+
+
+def test_the_next_attempt_reports_why_dray_ended_the_last():
+    """It begins at once, so the leader may see no report of the end."""
+    ended = ContainerExited(0, has_lease_expired=True)
+    state = run(a_state(S.RUNNING), ended, WaitElapsed())
+    assert state.attempt == 2
+    assert "lease expired" in build_attempt_report(state).interruption
+    assert not run(replace(state, state=S.RUNNING), ContainerExited(1), WaitElapsed()).interruption

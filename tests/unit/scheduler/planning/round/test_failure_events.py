@@ -62,6 +62,10 @@ def told(
             a_report(1, AttemptState.RUNNING, health=Health.UNHEALTHY, reason="502"),
             "shop/web.1 is unhealthy: 502",
         ),
+        (
+            a_report(1, AttemptState.RUNNING, 2, interruption="its singleton lease expired"),
+            "shop/web.1 was restarted at attempt 2: its singleton lease expired",
+        ),
     ],
 )
 def test_what_befalls_a_task_is_told_once(report: AttemptReport, message: str) -> None:
