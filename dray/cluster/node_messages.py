@@ -75,8 +75,10 @@ __all__ = [
     "Hello",
     "IngressCertificate",
     "IngressConfig",
+    "IngressReport",
     "IngressTarget",
     "KeptVolumeReport",
+    "LoadedRoutes",
     "MembersQuery",
     "MetricsQuery",
     "NodeConfig",
@@ -299,6 +301,22 @@ class KeptVolumeReport:
 
 
 @dataclass(frozen=True, slots=True)
+class LoadedRoutes:
+    """The routes of one service in a proxy, by `IngressTarget.digest`."""
+
+    service: ServiceKey
+    digest: bytes = b""
+
+
+@dataclass(frozen=True, slots=True)
+class IngressReport:
+    """The routes that the node's proxy last accepted, and why it rejects newer ones, if it does."""
+
+    services: tuple[LoadedRoutes, ...] = ()
+    error: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class GrantClaim:
     """A lease claim for a singleton task; `is_held`: the task has an unexpired lease."""
 
@@ -331,6 +349,7 @@ Up: TypeAlias = (
     | OrphanReport
     | VolumeReport
     | KeptVolumeReport
+    | IngressReport
     | GrantRequest
     | RequestReport
     | EncryptionReport
@@ -503,12 +522,14 @@ class IngressTarget:
         vip: Its virtual IP; empty: it has none.
         route: The route.
         wait_s: How long a request waits for a container that accepts a connection; 0: 10 s.
+        digest: Identifies all routes of the service; the node returns it in `IngressReport`.
     """
 
     service: ServiceKey
     vip: str
     route: IngressRoute
     wait_s: int = 0
+    digest: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +18,7 @@ import h11
 
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.ingress import CONFIG, FOLDER, SOCKET
-from dray.cluster.node_messages import IngressConfig
+from dray.cluster.node_messages import IngressConfig, IngressReport, LoadedRoutes
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.node.ingress.core.caddy import ADMIN_HOST_HEADER, build_caddy_config
@@ -30,6 +30,7 @@ __all__ = ["ProxyConfigurator"]
 RETRY_INTERVAL_S: Final = 1.0
 RESTART_POLL_INTERVAL_S: Final = 1.0
 LOAD_TIMEOUT_S: Final = 30.0  # thousands of routes and certificates take a while
+ERROR_CHARS_MAX: Final = 400
 RESPONSE_BYTES_MAX: Final = 4_096
 
 
@@ -57,6 +58,24 @@ class ProxyConfigurator:
         self._is_old_caddy = False
         self._configured_socket: tuple[int, int] | None = None  # identifies the proxy's process
         self._config_changed = asyncio.Event()
+        self._report = IngressReport()
+        self._report_changed = asyncio.Event()
+
+    async def send_reports(self, send: Callable[[IngressReport], Awaitable[None]]) -> None:
+        """Tell the leader which routes are in force, on one stream, until cancelled."""
+        while True:
+            self._report_changed.clear()
+            await send(self._report)
+            await self._report_changed.wait()
+
+    def _record_result(self, config: IngressConfig, load_error: str | None) -> None:
+        report = IngressReport(self._report.services, (load_error or "")[:ERROR_CHARS_MAX])
+        if load_error is None:
+            loaded = (LoadedRoutes(target.service, target.digest) for target in config.targets)
+            report = IngressReport(tuple(dict.fromkeys(loaded)))
+        if report != self._report:
+            self._report = report
+            self._report_changed.set()
 
     def set_config(self, told: IngressConfig) -> None:
         """Accept a new ingress configuration from the leader."""
@@ -107,6 +126,7 @@ class ProxyConfigurator:
                     written = data
             except (DrayError, OSError) as error:
                 load_error = str(error) or type(error).__name__
+            self._record_result(config, load_error)
             if load_error is None:
                 if config.is_served:
                     self._configured_socket = await asyncio.to_thread(self._identify_socket)

@@ -253,6 +253,7 @@ class SessionRequest(_message.Message):
     ENCRYPTION_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
+    INGRESS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the node belongs to; empty only in the Hello of a node that has not joined
     one yet.
@@ -317,6 +318,10 @@ class SessionRequest(_message.Message):
     def kept_volumes(self) -> Global___KeptVolumeReport:
         """Which volumes it protects from `docker volume prune`."""
 
+    @_builtins.property
+    def ingress(self) -> Global___IngressReport:
+        """Which routes its proxy has loaded."""
+
     def __init__(
         self,
         *,
@@ -336,12 +341,13 @@ class SessionRequest(_message.Message):
         encryption: Global___EncryptionReport | None = ...,
         upgrade: Global___UpgradeReport | None = ...,
         kept_volumes: Global___KeptVolumeReport | None = ...,
+        ingress: Global___IngressReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes", "ingress"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -1506,12 +1512,15 @@ class IngressTarget(_message.Message):
     VIP_FIELD_NUMBER: _builtins.int
     ROUTE_FIELD_NUMBER: _builtins.int
     WAIT_S_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
     vip: _builtins.str
     """Its own address; empty: it has none."""
     wait_s: _builtins.int
     """How long a request waits for a container that accepts a connection, seconds, at most 300.
     0: 10.
     """
+    digest: _builtins.bytes
+    """Identifies all routes of the service; the node returns it in `IngressReport`."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
@@ -1527,14 +1536,73 @@ class IngressTarget(_message.Message):
         vip: _builtins.str = ...,
         route: _spec_pb2.IngressRoute | None = ...,
         wait_s: _builtins.int = ...,
+        digest: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["route", b"route", "service", b"service", "vip", b"vip", "wait_s", b"wait_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "route", b"route", "service", b"service", "vip", b"vip", "wait_s", b"wait_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___IngressTarget: _TypeAlias = IngressTarget  # noqa: Y015
+
+@_typing.final
+class IngressReport(_message.Message):
+    """The configuration that the node's proxy last accepted. Sent whole, on each new stream and when it
+    changes.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICES_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    error: _builtins.str
+    """Why it rejects a newer one, at most 400 characters. Empty: it rejects none."""
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___LoadedRoutes]:
+        """One for each service with routes."""
+
+    def __init__(
+        self,
+        *,
+        services: _abc.Iterable[Global___LoadedRoutes] | None = ...,
+        error: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___IngressReport: _TypeAlias = IngressReport  # noqa: Y015
+
+@_typing.final
+class LoadedRoutes(_message.Message):
+    """The routes of one service in a proxy."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    digest: _builtins.bytes
+    """`IngressTarget.digest`."""
+    @_builtins.property
+    def service(self) -> _state_pb2.ServiceKey:
+        """The service."""
+
+    def __init__(
+        self,
+        *,
+        service: _state_pb2.ServiceKey | None = ...,
+        digest: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LoadedRoutes: _TypeAlias = LoadedRoutes  # noqa: Y015
 
 @_typing.final
 class IngressCertificate(_message.Message):

@@ -49,9 +49,15 @@ from dray.scheduler.api.core.task_warnings import (
     stale_reports_reason,
     unsuitable_node_warning,
 )
+from dray.scheduler.api.core.unconfirmed_routes import describe_unconfirmed_routes
 from dray.scheduler.ingress.core.status import describe_failure
 from dray.scheduler.nodes.core.condition_messages import describe_condition
-from dray.scheduler.planning.reconcile import AssignedTask, NodeObservation, TaskIndex
+from dray.scheduler.planning.reconcile import (
+    AssignedTask,
+    NodeObservation,
+    ObservedState,
+    TaskIndex,
+)
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY_NOTE_SUFFIX
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
@@ -455,14 +461,19 @@ class ClusterState:
         blockers = drain_blockers(self.snapshot, self.leader_state, tasks)
         if is_rolling and not blockers:
             blockers = self._blocked_update_reasons(tasks)
-        others = (*blockers, *unpublished, *stuck)
+        observed = self.leader_state.observed if self.leader_state else ObservedState()
+        unrouted = describe_unconfirmed_routes(self.snapshot, observed, self.task_index, key)
+        others = (*blockers, *unpublished, *unrouted, *stuck)
         problems = (*self._lost_node_notes(key, tasks), *self._problem_reasons(tasks), *others)
         return Service(
             record,
             _count_by_state((task.state, task.is_crash_looping, task.observed) for task in tasks),
             self._desired_count(key, tasks),
             # A rollout may be rolled back until the leader has completed it.
-            converged_unix_s <= self.now_unix_s and not is_rolling and is_published,
+            converged_unix_s <= self.now_unix_s
+            and not is_rolling
+            and is_published
+            and not unrouted,
             rollout,
             (*problems, *self._certificate_problems(record))[:PROBLEMS_MAX],
             converged_unix_s if is_watched else 0.0,

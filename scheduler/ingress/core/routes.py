@@ -6,6 +6,8 @@ names; the cluster's local CA, for other names; or a project secret.
 
 from __future__ import annotations
 
+import functools
+import hashlib
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
@@ -28,6 +30,7 @@ __all__ = [
     "acme_issuer",
     "acme_settings",
     "certificates_within_size_limit",
+    "digest_routes",
     "ingress_targets",
     "required_certificates",
     "route_statuses",
@@ -83,7 +86,13 @@ def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
     """Return the routes of all services with their virtual IPs, as many as fit in one message."""
     services = snapshot.services
     all_targets = [
-        IngressTarget(key, services[key].vip, route, request_wait_s(services[key].spec))
+        IngressTarget(
+            key,
+            services[key].vip,
+            route,
+            request_wait_s(services[key].spec),
+            digest_routes(services[key].spec.dray.ingress),
+        )
         for key, route in _iter_service_routes(snapshot)
     ]
     return _take_smallest_within_bytes(all_targets, target_size_bytes, ROUTES_BYTES_MAX)[
@@ -91,12 +100,18 @@ def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
     ]
 
 
+@functools.lru_cache(ROUTES_PER_MESSAGE_MAX)
+def digest_routes(routes: tuple[IngressRoute, ...]) -> bytes:
+    """Return what identifies a service's routes to this leader; empty: it has none."""
+    return hashlib.sha256(repr(routes).encode()).digest()[:8] if routes else b""
+
+
 def target_size_bytes(target: IngressTarget) -> int:
     """Return an upper bound on a route's encoded size; all of its strings are ASCII."""
     service, route = target.service, target.route
     pairs = chain.from_iterable((*route.users, *route.headers))
     texts = (service.project, service.service, target.vip, route.path, route.certificate)
-    return 40 + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
+    return 50 + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
 
 
 def required_certificates(snapshot: Snapshot) -> dict[str, RequiredCertificate]:

@@ -27,6 +27,7 @@ from dray.cluster.node_messages import (
     GoodbyeKind,
     GrantRequest,
     Hello,
+    IngressReport,
     KeptVolumeReport,
     NodeVolume,
     OrphanReport,
@@ -45,6 +46,7 @@ from dray.model import (
     NodeInfo,
     NodeUsage,
     ReachKind,
+    ServiceKey,
     SlotKey,
     TaskUsage,
     WitnessEvidence,
@@ -152,6 +154,8 @@ class _NodeState:
     volumes: dict[str, NodeVolume] = field(default_factory=dict)
     has_all_volumes: bool = False
     kept_volumes: KeptVolumeReport | None = None
+    route_digests: Mapping[ServiceKey, bytes] | None = None
+    ingress_error: str = ""
     pulls: tuple[PullProgress, ...] = ()
     decode_error: str = ""
     lease_granted_at_s: float = 0.0
@@ -187,6 +191,8 @@ class _NodeState:
                 },
                 has_reported_all_volumes=self.has_all_volumes,
                 kept_volumes=self.kept_volumes,
+                route_digests=self.route_digests,
+                ingress_error=self.ingress_error,
                 unreadable_report_error=self.decode_error,
                 assignment_rejection=self.assignment_refusal,
                 singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
@@ -441,6 +447,10 @@ class Observations:
                 return False
             case VolumeReport():
                 return self._apply_volumes(node, message)
+            case IngressReport():
+                node.route_digests = {item.service: item.digest for item in message.services}
+                node.ingress_error, node.cached_observation = message.error, None
+                return True
             case KeptVolumeReport():
                 node.kept_volumes, node.cached_observation = message, None
                 return True
@@ -645,6 +655,7 @@ class Observations:
         node.stream, node.cached_observation = StreamStatus(StreamKind.UP, now_s), None
         node.lease_expires_unix_s, node.has_lease_expired = 0.0, False
         node.host, node.host_silent_since_unix_s = None, 0.0
+        node.route_digests = None  # it may have been downgraded
         self._connected_nodes.add(node_id)
 
     def _apply_attempts(self, node: _NodeState, message: AttemptReports, now_unix_s: float) -> bool:

@@ -62,6 +62,8 @@ class NodeObservation:
             containers may run. None: no peer has probed it.
         host_silent_since_unix_s: Since when that kernel has not responded; 0: it does, or unknown.
         kept_volumes: The volumes that it protects from pruning; None: it has not reported them.
+        route_digests: The routes that its proxy has loaded; None: it does not report them.
+        ingress_error: Why its proxy rejects newer routes; empty: it rejects none.
     """
 
     condition: NodeCondition
@@ -87,6 +89,8 @@ class NodeObservation:
     is_host_up: bool | None = None
     host_silent_since_unix_s: float = 0.0
     kept_volumes: KeptVolumeReport | None = None
+    route_digests: Mapping[ServiceKey, bytes] | None = None
+    ingress_error: str = ""
 
 
 class ImageNeed(NamedTuple):
