@@ -302,10 +302,11 @@ class KeptVolumeReport:
 
 @dataclass(frozen=True, slots=True)
 class LoadedRoutes:
-    """The routes of one service in a proxy, by `IngressTarget.digest`."""
+    """The routes of one service, by `IngressTarget.digest`; `error`: why the proxy rejects them."""
 
     service: ServiceKey
     digest: bytes = b""
+    error: str = ""
 
 
 @dataclass(frozen=True, slots=True)

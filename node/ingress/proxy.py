@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -18,10 +19,23 @@ import h11
 
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.ingress import CONFIG, FOLDER, SOCKET
-from dray.cluster.node_messages import IngressConfig, IngressReport, LoadedRoutes
+from dray.cluster.node_messages import IngressConfig, IngressReport
 from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.node.ingress.core.caddy import ADMIN_HOST_HEADER, build_caddy_config
+from dray.node.ingress.core.caddy import (
+    ADMIN_HOST_HEADER,
+    DRY_RUN_ADDRESS,
+    build_caddy_config,
+    build_dry_run_config,
+    summarize_load_error,
+)
+from dray.node.ingress.core.isolation import (
+    Part,
+    find_rejected_parts,
+    list_loaded_routes,
+    omit_rejected,
+    split_config,
+)
 from dray.utils.atomic_files import write_file
 from dray.utils.http_client import Transport, send_request
 
@@ -30,7 +44,9 @@ __all__ = ["ProxyConfigurator"]
 RETRY_INTERVAL_S: Final = 1.0
 RESTART_POLL_INTERVAL_S: Final = 1.0
 LOAD_TIMEOUT_S: Final = 30.0  # thousands of routes and certificates take a while
-ERROR_CHARS_MAX: Final = 400
+# A proxy that stays away for so many retries may be exiting over its start-up file. That is then
+# reset to what it last loaded, so that it starts and can be asked what it rejects.
+START_RETRIES_MAX: Final = 10
 RESPONSE_BYTES_MAX: Final = 4_096
 
 
@@ -55,6 +71,10 @@ class ProxyConfigurator:
         self._clock = clock
         self._log = log
         self._desired_config: IngressConfig | None = None
+        self._written_data = b""
+        self._loaded_config = IngressConfig()
+        self._rejected_parts: dict[Part, str] = {}
+        self._is_new_proxy = False  # another version may accept what was rejected
         self._is_old_caddy = False
         self._configured_socket: tuple[int, int] | None = None  # identifies the proxy's process
         self._config_changed = asyncio.Event()
@@ -69,10 +89,10 @@ class ProxyConfigurator:
             await self._report_changed.wait()
 
     def _record_result(self, config: IngressConfig, load_error: str | None) -> None:
-        report = IngressReport(self._report.services, (load_error or "")[:ERROR_CHARS_MAX])
         if load_error is None:
-            loaded = (LoadedRoutes(target.service, target.digest) for target in config.targets)
-            report = IngressReport(tuple(dict.fromkeys(loaded)))
+            report = IngressReport(list_loaded_routes(config, self._rejected_parts))
+        else:
+            report = IngressReport(self._report.services, summarize_load_error(load_error))
         if report != self._report:
             self._report = report
             self._report_changed.set()
@@ -98,6 +118,7 @@ class ProxyConfigurator:
                 continue
             if await asyncio.to_thread(self._identify_socket) != self._configured_socket:
                 self._configured_socket, self._is_old_caddy = None, False
+                self._is_new_proxy = True
                 self._config_changed.set()
 
     def _identify_socket(self) -> tuple[int, int] | None:
@@ -109,21 +130,18 @@ class ProxyConfigurator:
         return status.st_ino, status.st_mtime_ns
 
     async def _apply_configs(self) -> None:
-        written, last_logged = b"", ""
+        last_logged, absences = "", 0
         while True:
             await self._config_changed.wait()
             self._config_changed.clear()
-            config = self._desired_config
+            config, self._configured_socket = self._desired_config, None
             assert config is not None
-            data, self._configured_socket = self._render_config(config), None
             try:
-                load_error = await self.load_config(config, data) if config.is_served else None
+                load_error = await self._load_accepted_parts(config) if config.is_served else None
+                absences = absences + 1 if load_error == "" else 0
                 # Keep a rejected configuration out of the file that the proxy restarts with.
-                if not load_error and data != written:
-                    await asyncio.to_thread(
-                        self._write_config_files, data, is_kept=config.is_served
-                    )
-                    written = data
+                if not load_error:
+                    await self._update_start_files(config, is_stuck=absences > START_RETRIES_MAX)
             except (DrayError, OSError) as error:
                 load_error = str(error) or type(error).__name__
             self._record_result(config, load_error)
@@ -136,6 +154,59 @@ class ProxyConfigurator:
                 self._log.warning("the ingress proxy failed to load its routes", error=load_error)
             await self._clock.sleep(RETRY_INTERVAL_S)
             self._config_changed.set()
+
+    async def _update_start_files(self, config: IngressConfig, *, is_stuck: bool) -> None:
+        loaded = self._loaded_config
+        accepted = omit_rejected(config, loaded, self._rejected_parts)
+        if is_stuck:
+            accepted = loaded if loaded.is_served else _omit_all_parts(config)
+        data = self._render_config(accepted)
+        if data == self._written_data:
+            return
+        if is_stuck and not loaded.is_served:  # the copy on disk keeps its routes
+            await asyncio.to_thread(write_file, self._config_path, data, is_lasting=False)
+        else:
+            await asyncio.to_thread(self._write_config_files, data, is_kept=config.is_served)
+        self._written_data = data
+
+    async def _load_accepted_parts(self, config: IngressConfig) -> str | None:
+        """Load a configuration without the parts that the proxy rejects; see `_post_config`."""
+        current = split_config(config) if self._rejected_parts and not self._is_new_proxy else ()
+        rejected = {part: error for part in current if (error := self._rejected_parts.get(part))}
+        while True:  # each pass rejects another part, or returns
+            accepted = omit_rejected(config, self._loaded_config, rejected)
+            load_error = await self.load_config(accepted, self._render_config(accepted))
+            if load_error is None:
+                self._loaded_config, self._rejected_parts = accepted, rejected
+                self._is_new_proxy = False
+            offenders = await self._find_offenders(accepted) if load_error else {}
+            if offenders.keys() <= rejected.keys():
+                return load_error
+            for part, error in offenders.items():
+                self._log.warning(
+                    "left out of the proxy's configuration", item=str(part.name), error=error
+                )
+            rejected = rejected | offenders
+
+    async def _find_offenders(self, config: IngressConfig) -> dict[Part, str]:
+        """Return the parts that the proxy rejects, with its errors; none if it cannot tell."""
+        bare = _omit_all_parts(config)
+        if bare == config:
+            return {}
+        passing_response = await self._post_dry_run(bare)
+        if DRY_RUN_ADDRESS not in passing_response:  # no project is at fault
+            return {}
+        search, error = find_rejected_parts(config, self._loaded_config), None
+        try:
+            while response := await self._post_dry_run(search.send(error)):
+                error = None if response == passing_response else summarize_load_error(response)
+        except StopIteration as end:
+            return dict(end.value)
+        return {}  # the proxy has exited
+
+    async def _post_dry_run(self, config: IngressConfig) -> str:
+        dry_run = build_dry_run_config(config, FOLDER, self._get_resolver_address())
+        return await self._post_config(json.dumps(dry_run).encode()) or ""
 
     def _render_config(self, ingress: IngressConfig, *, is_recent: bool = False) -> bytes:
         config = build_caddy_config(
@@ -204,3 +275,7 @@ class ProxyConfigurator:
         except (FileNotFoundError, ConnectionRefusedError, h11.RemoteProtocolError):
             return ""  # not started yet, or it exited during the request
         return body.decode(errors="replace") or f"HTTP/1.1 {response.status} {response.reason}"
+
+
+def _omit_all_parts(config: IngressConfig) -> IngressConfig:
+    return replace(config, targets=(), certificates=())

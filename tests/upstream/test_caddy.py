@@ -35,6 +35,7 @@ from tests.integration.node.test_caddy_forwarding import (
     behind_balancer,
     forwarded_values,
 )
+from tests.integration.node.test_caddy_isolation import *  # noqa: F403
 from tests.integration.node.test_caddy_retries import *  # noqa: F403
 from tests.integration.node.test_caddy_retries import one_route
 from tests.lab import upstream

@@ -1584,8 +1584,11 @@ class LoadedRoutes(_message.Message):
 
     SERVICE_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
     digest: _builtins.bytes
     """`IngressTarget.digest`."""
+    error: _builtins.str
+    """Why the proxy rejects these routes or their certificate. Empty: they are in force."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
@@ -1595,10 +1598,11 @@ class LoadedRoutes(_message.Message):
         *,
         service: _state_pb2.ServiceKey | None = ...,
         digest: _builtins.bytes = ...,
+        error: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "error", b"error", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,7 +8,9 @@ service's VIP.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
+import json
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -31,9 +33,17 @@ from dray.node.ingress.core.requests import (
 )
 from dray.node.ingress.core.upstreams import Json, ProxySettings, Upstream, build_proxy_handler
 
-__all__ = ["ADMIN_HOST_HEADER", "build_caddy_config"]
+__all__ = [
+    "ADMIN_HOST_HEADER",
+    "DRY_RUN_ADDRESS",
+    "build_caddy_config",
+    "build_dry_run_config",
+    "summarize_load_error",
+]
 
 ADMIN_HOST_HEADER: Final = "dray"  # of the daemon's requests to the proxy
+DRY_RUN_ADDRESS: Final = "dry-run:none"
+ERROR_CHARS_MAX: Final = 300
 # The proxy's DNS refresh interval. Stopping containers accept requests for one more second, the DNS
 # TTL. Each refresh briefly blocks all requests, so with hundreds of routes it is longer.
 DNS_REFRESH_MIN_MS: Final = 250
@@ -103,6 +113,25 @@ def build_caddy_config(
         "logging": {"logs": _build_logging_config(directory, has_access_log=config.has_access_log)},
         "apps": {"http": {"servers": servers}, "tls": tls},
     }
+
+
+def build_dry_run_config(config: IngressConfig, directory: str, resolver: str) -> Json:
+    """Return a configuration that Caddy checks but never serves; its admin API has no dry run.
+
+    Caddy validates listener addresses after it has set up all routes and certificates. So an error
+    about `DRY_RUN_ADDRESS` means that it accepts these.
+    """
+    result = build_caddy_config(config, directory, resolver)
+    server = {"listen": [DRY_RUN_ADDRESS], "automatic_https": {"disable": True}}
+    result["apps"]["http"]["servers"]["dry-run"] = server
+    return result
+
+
+def summarize_load_error(response: str) -> str:
+    """Return the end of Caddy's error: the cause follows a long chain of module names."""
+    with contextlib.suppress(ValueError, KeyError, TypeError):
+        response = str(json.loads(response)["error"])
+    return response.rpartition(": provision ")[2].strip()[-ERROR_CHARS_MAX:]
 
 
 def _build_tls_policies(certificates: Sequence[IngressCertificate]) -> list[Json]:

@@ -31,7 +31,9 @@ __all__ = [
     "acme_settings",
     "certificates_within_size_limit",
     "digest_routes",
+    "digest_service_routes",
     "ingress_targets",
+    "list_own_certificates",
     "required_certificates",
     "route_statuses",
     "select_served_keys",
@@ -85,13 +87,10 @@ def _iter_service_routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, Ingre
 def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
     """Return the routes of all services with their virtual IPs, as many as fit in one message."""
     services = snapshot.services
+    digest = functools.cache(functools.partial(digest_service_routes, snapshot))
     all_targets = [
         IngressTarget(
-            key,
-            services[key].vip,
-            route,
-            request_wait_s(services[key].spec),
-            digest_routes(services[key].spec.dray.ingress),
+            key, services[key].vip, route, request_wait_s(services[key].spec), digest(key)
         )
         for key, route in _iter_service_routes(snapshot)
     ]
@@ -100,10 +99,27 @@ def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
     ]
 
 
+def digest_service_routes(snapshot: Snapshot, service: ServiceKey) -> bytes:
+    """Return what identifies a service's routes and its own certificates; empty: it has none."""
+    keys = (snapshot.ingress_keys.get(own.host) for own in list_own_certificates(snapshot, service))
+    chains = tuple(key.public for key in keys if key)
+    return digest_routes(snapshot.services[service].spec.dray.ingress, chains)
+
+
 @functools.lru_cache(ROUTES_PER_MESSAGE_MAX)
-def digest_routes(routes: tuple[IngressRoute, ...]) -> bytes:
-    """Return what identifies a service's routes to this leader; empty: it has none."""
-    return hashlib.sha256(repr(routes).encode()).digest()[:8] if routes else b""
+def digest_routes(routes: tuple[IngressRoute, ...], chains: tuple[bytes, ...] = ()) -> bytes:
+    """Return what identifies routes and certificate chains to this leader; empty: no routes."""
+    return hashlib.sha256(repr((routes, chains)).encode()).digest()[:8] if routes else b""
+
+
+def list_own_certificates(snapshot: Snapshot, service: ServiceKey) -> list[RequiredCertificate]:
+    """Return the certificates that a service's routes take from secrets."""
+    return [
+        _required_certificate_from_secret(snapshot, service.project, host, route.certificate)
+        for route in snapshot.services[service].spec.dray.ingress
+        if route.certificate and route.scheme is IngressScheme.HTTPS
+        for host in route.hosts
+    ]
 
 
 def target_size_bytes(target: IngressTarget) -> int:

@@ -29,6 +29,7 @@ from dray.cluster.node_messages import (
     Hello,
     IngressReport,
     KeptVolumeReport,
+    LoadedRoutes,
     NodeVolume,
     OrphanReport,
     PullProgress,
@@ -154,7 +155,7 @@ class _NodeState:
     volumes: dict[str, NodeVolume] = field(default_factory=dict)
     has_all_volumes: bool = False
     kept_volumes: KeptVolumeReport | None = None
-    route_digests: Mapping[ServiceKey, bytes] | None = None
+    routes: Mapping[ServiceKey, LoadedRoutes] | None = None
     ingress_error: str = ""
     pulls: tuple[PullProgress, ...] = ()
     decode_error: str = ""
@@ -191,7 +192,7 @@ class _NodeState:
                 },
                 has_reported_all_volumes=self.has_all_volumes,
                 kept_volumes=self.kept_volumes,
-                route_digests=self.route_digests,
+                routes=self.routes,
                 ingress_error=self.ingress_error,
                 unreadable_report_error=self.decode_error,
                 assignment_rejection=self.assignment_refusal,
@@ -448,7 +449,7 @@ class Observations:
             case VolumeReport():
                 return self._apply_volumes(node, message)
             case IngressReport():
-                node.route_digests = {item.service: item.digest for item in message.services}
+                node.routes = {item.service: item for item in message.services}
                 node.ingress_error, node.cached_observation = message.error, None
                 return True
             case KeptVolumeReport():
@@ -655,7 +656,7 @@ class Observations:
         node.stream, node.cached_observation = StreamStatus(StreamKind.UP, now_s), None
         node.lease_expires_unix_s, node.has_lease_expired = 0.0, False
         node.host, node.host_silent_since_unix_s = None, 0.0
-        node.route_digests = None  # it may have been downgraded
+        node.routes = None  # it may have been downgraded
         self._connected_nodes.add(node_id)
 
     def _apply_attempts(self, node: _NodeState, message: AttemptReports, now_unix_s: float) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from dray.cluster.node_messages import KeptVolumeReport
+from dray.cluster.node_messages import KeptVolumeReport, LoadedRoutes
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -62,7 +62,7 @@ class NodeObservation:
             containers may run. None: no peer has probed it.
         host_silent_since_unix_s: Since when that kernel has not responded; 0: it does, or unknown.
         kept_volumes: The volumes that it protects from pruning; None: it has not reported them.
-        route_digests: The routes that its proxy has loaded; None: it does not report them.
+        routes: The routes that its proxy has loaded or rejected; None: it does not report them.
         ingress_error: Why its proxy rejects newer routes; empty: it rejects none.
     """
 
@@ -89,7 +89,7 @@ class NodeObservation:
     is_host_up: bool | None = None
     host_silent_since_unix_s: float = 0.0
     kept_volumes: KeptVolumeReport | None = None
-    route_digests: Mapping[ServiceKey, bytes] | None = None
+    routes: Mapping[ServiceKey, LoadedRoutes] | None = None
     ingress_error: str = ""
 
 

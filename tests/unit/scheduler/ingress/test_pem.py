@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import ssl
 from typing import Any
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from josepy.json_util import encode_b64jose
 from josepy.jwk import JWKEC
 
@@ -62,3 +63,20 @@ def test_proxies_get_nothing_of_a_secret_that_they_could_refuse() -> None:
     for content in (certificate + private_key_to_pem(unusual), chain + authority.pem * 10 + key):
         with pytest.raises(InvalidRequest):
             parse_certificate_secret(content, "a.example.com", NOW_S)
+
+
+def test_an_rsa_pss_certificate_is_refused() -> None:
+    """The library loads its key as plain RSA, but Caddy cannot."""
+    key: Any = rsa.generate_private_key(65_537, 2_048)
+    plain = CertificateAuthority.new(NOW_S).issue_host_certificate(
+        key.public_key(), "a.test", NOW_S, valid_s=60.0
+    )
+    assert parse_certificate_secret(plain + private_key_to_pem(key), "a.test", NOW_S)[0] == plain
+    # The key's algorithm, rsaEncryption, becomes RSASSA-PSS. PSS has no NULL parameter, so an empty
+    # sequence keeps the length.
+    der = ssl.PEM_cert_to_DER_cert(plain.decode()).replace(
+        bytes.fromhex("2a864886f70d0101010500"), bytes.fromhex("2a864886f70d01010a3000")
+    )
+    content = ssl.DER_cert_to_PEM_cert(der).encode() + private_key_to_pem(key)
+    with pytest.raises(InvalidRequest, match="of a type that browsers reject"):
+        parse_certificate_secret(content, "a.test", NOW_S)

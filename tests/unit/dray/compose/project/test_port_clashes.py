@@ -74,3 +74,14 @@ def test_no_two_projects_have_one_host_name_and_path() -> None:
         assign_published_ports(taken, "shop", [web])
     assert refused.value.context["field"] == "services.web.x-dray.ingress"
     assert assign_published_ports(a_snapshot(), "shop", [web]) == [web]
+
+
+@pytest.mark.parametrize("path", ["/CGI-BIN", "/cgi%2dbin"])
+def test_another_spelling_of_a_path_is_the_same_route(path: str) -> None:
+    """The proxy matches paths in any letter case, and unescaped."""
+    first, second = (
+        a_service(dray=ServiceExtensions(ingress=(IngressRoute("a.test", 80, text),)))
+        for text in ("/cgi-bin", path)
+    )
+    with pytest.raises(AlreadyExists, match="is already used by other/web"):
+        assign_published_ports(a_snapshot([a_record(first, project="other")]), "shop", [second])
