@@ -41,6 +41,7 @@ from dray.docker_api.core.service_requests import (
     apply_service_changes,
     flag_file_templates,
     parse_service_request,
+    restart_unhealthy_at_once,
 )
 from dray.docker_api.core.values import Json, derive_object_id
 from dray.docker_api.reads import ReadHandlers
@@ -67,6 +68,7 @@ from dray.views import Service
 __all__ = ["WriteHandlers"]
 
 _PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
+_ON_UNHEALTHY_WIRE_MINOR: Final = 14  # first `wire_minor` that accepts `on_unhealthy`
 _RELABEL_WIRE_MINOR: Final = 9  # first `wire_minor` that sets labels without the contents
 _CONFLICT_ATTEMPTS_MAX: Final = 10  # on revision conflicts
 _REMOVAL_TIMEOUT_S: Final = 30.0  # a redeployed stack waits this long for its removal to finish
@@ -122,6 +124,8 @@ class WriteHandlers:
                     project_key.key, request, names, await self._fetch_resource_names(client)
                 )
                 wanted = await self._add_subnet_warnings(client, wanted, names)
+                if (await client.get_cluster_info()).wire_minor >= _ON_UNHEALTHY_WIRE_MINOR:
+                    wanted = restart_unhealthy_at_once(wanted)
                 if await self._try_apply_service(client, stored, wanted, auth):
                     api_id = swarm_service_id(project_key.project, project_key.key)
                     warnings = _get_warnings_or_none(wanted)

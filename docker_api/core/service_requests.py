@@ -26,6 +26,7 @@ from dray.model import (
     PublishedPort,
     ServiceModeKind,
     ServiceSpec,
+    UnhealthyAction,
     string_map,
 )
 
@@ -34,6 +35,7 @@ __all__ = [
     "apply_service_changes",
     "flag_file_templates",
     "parse_service_request",
+    "restart_unhealthy_at_once",
 ]
 
 _GENERATED_FILE_PATH: Final = "/request.yaml"
@@ -105,6 +107,14 @@ def parse_service_request(
         _to_partial_project(loaded.project, spec, names),
         tuple(map(_format_problem, loaded.ignored)),
     )
+
+
+def restart_unhealthy_at_once(request: ServiceRequest) -> ServiceRequest:
+    """Give a new service Swarm's behaviour: every unhealthy task is replaced, with data too."""
+    service = request.service
+    extensions = dataclasses.replace(service.dray, on_unhealthy=UnhealthyAction.RESTART_AT_ONCE)
+    services = (dataclasses.replace(service, dray=extensions),)
+    return ServiceRequest(dataclasses.replace(request.project, services=services), request.warnings)
 
 
 def _escape_dollars(value: Any) -> Any:

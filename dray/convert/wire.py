@@ -22,7 +22,7 @@ __all__ = [
     "service_too_large_error",
 ]
 
-WIRE_MINOR: Final = 13  # raised with every addition that a peer must detect before using it
+WIRE_MINOR: Final = 14  # raised with every addition that a peer must detect before using it
 MESSAGE_BYTES_MAX: Final = 4_194_304  # gRPC's own default of what a receiver takes
 PAGE_ITEMS_MAX: Final = 1_000  # items of one page: about 1 MiB of tasks, well below a message
 CHUNK_BYTES_MAX: Final = 65_536  # a chunk of output, logs or an archive; small for flow control

@@ -49,6 +49,7 @@ from .extensions import ServiceExtensions as ServiceExtensions
 from .extensions import SessionAffinity as SessionAffinity
 from .extensions import TaintEffect as TaintEffect
 from .extensions import Toleration as Toleration
+from .extensions import UnhealthyAction as UnhealthyAction
 from .extensions import VolumeLoss as VolumeLoss
 from .facts import ENDPOINTS_MAX as ENDPOINTS_MAX
 from .facts import FACTS_BYTES_MAX as FACTS_BYTES_MAX

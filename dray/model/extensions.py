@@ -26,6 +26,7 @@ __all__ = [
     "SessionAffinity",
     "TaintEffect",
     "Toleration",
+    "UnhealthyAction",
     "VolumeLoss",
 ]
 
@@ -103,6 +104,17 @@ class SessionAffinity(enum.Enum):
 
     NONE = 1
     CLIENT_IP = 2
+
+
+class UnhealthyAction(enum.Enum):
+    """What a node does with an unhealthy container that has a restart policy."""
+
+    KEEP = 1
+    """It keeps running, as with Compose."""
+    RESTART = 2
+    """It is restarted within the service's budget, by default one replica at a time."""
+    RESTART_AT_ONCE = 3
+    """It is restarted whatever the other replicas do, as with Swarm."""
 
 
 class RebalanceMode(enum.Enum):
@@ -280,6 +292,7 @@ class ServiceExtensions:
         volume_loss_max_s: It fails over to a replica of its volumes automatically if at most this
             much is lost, up to 7 days; 0: never. With a duration, `volume_loss` is WAIT.
         prefer_same_zone: Connections go to replicas in the caller's zone while one is ready.
+        on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
     """
 
     singleton: bool = False
@@ -303,3 +316,4 @@ class ServiceExtensions:
     failover_delay_s: float | None = None
     volume_loss_max_s: float = 0.0
     prefer_same_zone: bool = False
+    on_unhealthy: UnhealthyAction | None = None

@@ -11,6 +11,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
+from dray.model.extensions import UnhealthyAction
 from dray.model.ports import PublishedPort
 from dray.model.project import NetworkSpec, VolumeSpec
 from dray.model.service import Dependency, TaskTemplate
@@ -90,6 +91,9 @@ class TaskSpecEntry:
             connections, and starts a new one on the next connection.
         confinement: None: its project is not a tenant's.
         prefer_same_zone: Callers prefer the replicas in their own zone.
+        on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
+        unavailable_max: Unhealthy replicas that restart at a time; None or 0: one.
+        has_ingress: The cluster's proxies send it requests.
     """
 
     service: ServiceKey
@@ -105,6 +109,9 @@ class TaskSpecEntry:
     sleeps: bool = False
     confinement: Confinement | None = None
     prefer_same_zone: bool = False
+    on_unhealthy: UnhealthyAction | None = None
+    unavailable_max: int | None = None
+    has_ingress: bool = False
 
     @property
     def has_project_image(self) -> bool:

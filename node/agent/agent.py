@@ -47,11 +47,13 @@ from dray.node.agent.core.published_endpoints import (
     is_restarting_soon,
     list_zone_preferences,
 )
+from dray.node.agent.core.stop_gate import Stop
 from dray.node.agent.core.task import (
     ContainerExited,
     DesiredStateChanged,
     HealthObserved,
     ImageSourceChanged,
+    PreviousContainerStopped,
     TaskEvent,
     TaskState,
     format_exit_reason,
@@ -79,6 +81,7 @@ from dray.node.agent.tasks.write_leases import (
     VolumeFence,
     WriteLeaseGate,
 )
+from dray.node.agent.unhealthy_tasks import UnhealthyTaskController
 from dray.node.agent.volume_removal import VolumeRemover
 from dray.node.core.usable_endpoints import has_ready_endpoint
 from dray.node.dns.core.resolver import RECORD_TTL_S
@@ -209,6 +212,11 @@ class Agent:
         self._outage_monitor = EngineOutageMonitor(
             self.tasks, parts.runtime, parts.clock, self._wake_runner
         )
+        self._unhealthy_tasks = UnhealthyTaskController(
+            self.tasks,
+            lambda state: self.get_attempt_spec(state).spec_entry.unavailable_max,
+            *(self._wake_runner, parts.discovery, settings.node_id, parts.clock),
+        )
         self._cached_specs: dict[tuple[ServiceKey, int], TaskSpecEntry] = {}
         self._runners: dict[TaskId, TaskRunner] = {}
         self._task_group: asyncio.TaskGroup | None = None
@@ -323,12 +331,7 @@ class Agent:
             self._wake_runner(task_id)
         for task_id in change.to_keep:
             state = self.tasks.states[task_id]
-            if state.health is Health.UNHEALTHY:  # a new restart rule may end it
-                self.tasks.apply_event(
-                    task_id, HealthObserved(state.health, state.reason.partition(": ")[2])
-                )
-                self._wake_runner(task_id)
-            elif state.state is AttemptState.REJECTED and has_new_image_source(
+            if state.state is AttemptState.REJECTED and has_new_image_source(
                 before, assigned, task_id
             ):
                 self.tasks.apply_event(task_id, ImageSourceChanged())
@@ -518,6 +521,11 @@ class Agent:
         await self._clock.sleep(_CLIENT_DNS_CACHE_S)
         return True
 
+    def on_previous_container_stopped(self, task_id: TaskId, decision: Stop) -> None:
+        """Report that the container of a task's earlier attempt was stopped."""
+        if task_id in self.tasks.states:
+            self.tasks.apply_event(task_id, PreviousContainerStopped(decision))
+
     def on_process_exited(self, container_id: str, *, may_return: bool) -> None:
         """Publish a container's exit immediately; the engine reports it later.
 
@@ -559,6 +567,7 @@ class Agent:
                 group.create_task(self._publish_endpoints_on_change(), name="publication")
                 group.create_task(self._resync_periodically(), name="resync")
                 group.create_task(self._recheck_excused_containers(), name="excused health")
+                group.create_task(self._unhealthy_tasks.run(), name="unhealthy tasks")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
                 group.create_task(self.volume_remover.run(self.cluster_id), name="volumes")
@@ -820,7 +829,8 @@ class Agent:
             if identity.attempt < state.attempt - 1:
                 self.steps.start_removal(container)
             elif container.state is ContainerState.RUNNING:  # by `docker start`, after its end
-                await self._parts.runtime.stop(container.container_id, signal="", grace_s=0.0)
+                work = self.get_attempt_spec(state)
+                await self.steps.stop_revived_container(work, container.container_id)
 
     async def _resync_periodically(self) -> None:
         while True:

@@ -11,8 +11,9 @@ from dray.clock import Clock
 from dray.errors import DeadlineExceeded
 from dray.model import AttemptState, ServiceKey, TaskSpecEntry
 from dray.names import TaskId
+from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import HostShuttingDown, TaskState
-from dray.node.agent.tasks.hooks import stop_gracefully
+from dray.node.agent.tasks.stopping import stop_container
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 
@@ -90,7 +91,9 @@ async def stop_without_agent(
 
     async def stop(state: TaskState) -> None:
         spec = entry_of(state).template.container
-        await stop_gracefully(runtime, clock, state.container_id, spec)
+        await stop_container(
+            runtime, clock, state.container_id, spec, decide_stop(StopCause.ORDERED)
+        )
         del states[state.task_id]
         one_stopped.set()
 

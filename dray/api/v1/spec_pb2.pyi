@@ -158,6 +158,34 @@ SESSION_AFFINITY_CLIENT_IP: SessionAffinity.ValueType  # 2
 """Connections from one client address go to one replica."""
 Global___SessionAffinity: _TypeAlias = SessionAffinity  # noqa: Y015
 
+class _UnhealthyAction:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _UnhealthyActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_UnhealthyAction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    UNHEALTHY_ACTION_UNSPECIFIED: _UnhealthyAction.ValueType  # 0
+    """Absent: what the field says of it."""
+    UNHEALTHY_ACTION_KEEP: _UnhealthyAction.ValueType  # 1
+    """It keeps running."""
+    UNHEALTHY_ACTION_RESTART: _UnhealthyAction.ValueType  # 2
+    """It is restarted within the service's `unavailable_max`, by default one replica at a time."""
+    UNHEALTHY_ACTION_RESTART_AT_ONCE: _UnhealthyAction.ValueType  # 3
+    """It is restarted whatever the other replicas do."""
+
+class UnhealthyAction(_UnhealthyAction, metaclass=_UnhealthyActionEnumTypeWrapper):
+    """What a node does with an unhealthy container that has a restart policy."""
+
+UNHEALTHY_ACTION_UNSPECIFIED: UnhealthyAction.ValueType  # 0
+"""Absent: what the field says of it."""
+UNHEALTHY_ACTION_KEEP: UnhealthyAction.ValueType  # 1
+"""It keeps running."""
+UNHEALTHY_ACTION_RESTART: UnhealthyAction.ValueType  # 2
+"""It is restarted within the service's `unavailable_max`, by default one replica at a time."""
+UNHEALTHY_ACTION_RESTART_AT_ONCE: UnhealthyAction.ValueType  # 3
+"""It is restarted whatever the other replicas do."""
+Global___UnhealthyAction: _TypeAlias = UnhealthyAction  # noqa: Y015
+
 class _RebalanceMode:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -1557,6 +1585,7 @@ class ServiceExtensions(_message.Message):
     FAILOVER_DELAY_S_FIELD_NUMBER: _builtins.int
     VOLUME_LOSS_MAX_S_FIELD_NUMBER: _builtins.int
     PREFER_SAME_ZONE_FIELD_NUMBER: _builtins.int
+    ON_UNHEALTHY_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1595,6 +1624,8 @@ class ServiceExtensions(_message.Message):
     """
     prefer_same_zone: _builtins.bool
     """Connections go to replicas in the caller's zone while one is ready. From `wire_minor` 12 on."""
+    on_unhealthy: Global___UnhealthyAction.ValueType
+    """Absent: KEEP for a container with data, otherwise RESTART. From `wire_minor` 14 on."""
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
         """Near to and away from what."""
@@ -1643,19 +1674,24 @@ class ServiceExtensions(_message.Message):
         failover_delay_s: _builtins.float | None = ...,
         volume_loss_max_s: _builtins.float = ...,
         prefer_same_zone: _builtins.bool = ...,
+        on_unhealthy: Global___UnhealthyAction.ValueType | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "ingress", b"ingress", "missed", b"missed", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "ingress", b"ingress", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
+    _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
+    _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015
     _WhichOneofReturnType__rebalance: _TypeAlias = _typing.Literal["rebalance"]  # noqa: Y015
     _WhichOneofArgType__rebalance: _TypeAlias = _typing.Literal["_rebalance", b"_rebalance"]  # noqa: Y015
     _WhichOneofReturnType__unavailable_max: _TypeAlias = _typing.Literal["unavailable_max"]  # noqa: Y015
     _WhichOneofArgType__unavailable_max: _TypeAlias = _typing.Literal["_unavailable_max", b"_unavailable_max"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__failover_delay_s) -> _WhichOneofReturnType__failover_delay_s | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__on_unhealthy) -> _WhichOneofReturnType__on_unhealthy | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__rebalance) -> _WhichOneofReturnType__rebalance | None: ...
     @_typing.overload

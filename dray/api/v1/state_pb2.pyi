@@ -820,6 +820,9 @@ class TaskSpecEntry(_message.Message):
     SLEEPS_FIELD_NUMBER: _builtins.int
     CONFINEMENT_FIELD_NUMBER: _builtins.int
     PREFER_SAME_ZONE_FIELD_NUMBER: _builtins.int
+    ON_UNHEALTHY_FIELD_NUMBER: _builtins.int
+    UNAVAILABLE_MAX_FIELD_NUMBER: _builtins.int
+    HAS_INGRESS_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -836,6 +839,12 @@ class TaskSpecEntry(_message.Message):
     """
     prefer_same_zone: _builtins.bool
     """Callers prefer the replicas in their own zone."""
+    on_unhealthy: _spec_pb2.UnhealthyAction.ValueType
+    """Absent: KEEP for a container with data, otherwise RESTART."""
+    unavailable_max: _builtins.int
+    """Unhealthy replicas that restart at a time. Absent or 0: one."""
+    has_ingress: _builtins.bool
+    """The cluster's proxies send it requests."""
     @_builtins.property
     def service(self) -> Global___ServiceKey:
         """The service."""
@@ -876,12 +885,22 @@ class TaskSpecEntry(_message.Message):
         sleeps: _builtins.bool = ...,
         confinement: Global___Confinement | None = ...,
         prefer_same_zone: _builtins.bool = ...,
+        on_unhealthy: _spec_pb2.UnhealthyAction.ValueType | None = ...,
+        unavailable_max: _builtins.int | None = ...,
+        has_ingress: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "service", b"service", "template", b"template"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "confinement", b"confinement", "on_unhealthy", b"on_unhealthy", "service", b"service", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "has_ingress", b"has_ingress", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
+    _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015
+    _WhichOneofReturnType__unavailable_max: _TypeAlias = _typing.Literal["unavailable_max"]  # noqa: Y015
+    _WhichOneofArgType__unavailable_max: _TypeAlias = _typing.Literal["_unavailable_max", b"_unavailable_max"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__on_unhealthy) -> _WhichOneofReturnType__on_unhealthy | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__unavailable_max) -> _WhichOneofReturnType__unavailable_max | None: ...
 
 Global___TaskSpecEntry: _TypeAlias = TaskSpecEntry  # noqa: Y015
 

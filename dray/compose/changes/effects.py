@@ -108,6 +108,9 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "services.dray.unavailable_max": ChangeRule(
         TaskImpact.IN_PLACE, "also for a drain that has begun"
     ),
+    "services.dray.on_unhealthy": ChangeRule(
+        TaskImpact.IN_PLACE, "also for containers that are unhealthy already"
+    ),
     "services.dray.failover_delay_s": ChangeRule(
         TaskImpact.IN_PLACE, "also for nodes that are down"
     ),

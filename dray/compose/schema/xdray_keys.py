@@ -523,6 +523,13 @@ SERVICE_KEYS: Final = (
         maximum=1_000_000,
     ),
     KeySpec(
+        "on_unhealthy",
+        XDrayValueKind.CHOICE,
+        "An unhealthy container keeps running, restarts within `unavailable_max` (one at a time "
+        "by default), or restarts at once. By default, keep if it has data, otherwise restart.",
+        choices=("keep", "restart", "restart_at_once"),
+    ),
+    KeySpec(
         "failover_delay",
         XDrayValueKind.STRING,
         "How long a node must be down before the service's tasks there are replaced: 30s; at "

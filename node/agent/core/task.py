@@ -34,8 +34,6 @@ from dray.model import (
     AttemptReport,
     AttemptState,
     Health,
-    RestartCondition,
-    RestartPolicy,
     SlotKey,
 )
 from dray.names import TaskId
@@ -46,6 +44,16 @@ from dray.node.agent.core.restarts import (
     decide_restart,
     exits_in_window,
     has_run_stably,
+)
+from dray.node.agent.core.stop_gate import (
+    REASON_BY_CAUSE,
+    Keep,
+    RestartRules,
+    Stop,
+    StopCause,
+    decide_stop,
+    decide_unhealthy_stop,
+    parse_check_failure,
 )
 from dray.node.runtime.core.signals import KILLED_EXIT_CODE, SIGNAL_EXIT_CODE_BASE
 from dray.node.runtime.interface import RefusalKind, Refused
@@ -71,6 +79,8 @@ __all__ = [
     "HostShuttingDown",
     "ImageReady",
     "ImageSourceChanged",
+    "PreviousContainerStopped",
+    "RestartReviewed",
     "RestartRules",
     "StartDeadlineExceeded",
     "StepFailed",
@@ -205,6 +215,20 @@ class HealthObserved:
 
 
 @dataclass(frozen=True, slots=True)
+class RestartReviewed:
+    """The restart of an unhealthy container is decided again; see `decide_unhealthy_stop`."""
+
+    slots_ahead: tuple[str, ...] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class PreviousContainerStopped:
+    """The container of an earlier attempt ran again, and was stopped."""
+
+    decision: Stop
+
+
+@dataclass(frozen=True, slots=True)
 class ContainerStopped:
     """The container was stopped, or did not exist."""
 
@@ -265,6 +289,8 @@ TaskEvent: TypeAlias = (
     | ContainerExited
     | ContainerGone
     | HealthObserved
+    | RestartReviewed
+    | PreviousContainerStopped
     | ContainerStopped
     | BecameIdle
     | ConnectionArrived
@@ -276,35 +302,6 @@ TaskEvent: TypeAlias = (
 
 
 # ---- state ---------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class RestartRules:
-    """What the state machine needs from the task's service revision."""
-
-    restart: RestartPolicy
-    is_job: bool = False
-    has_data: bool = False
-
-
-class StopCause(enum.Enum):
-    """Why a container is being stopped."""
-
-    ORDERED = 1
-    UNHEALTHY = 2
-    DEADLINE = 3
-    """It did not start in time."""
-    HOOK_FAILED = 4
-    """A post_start hook failed."""
-    MACHINE = 5
-    """The host is shutting down; the task starts again after the boot."""
-    IDLE = 6
-    """It has no connections; the task starts again with the next one."""
-
-    @property
-    def is_graceful(self) -> bool:
-        """Whether this is a graceful stop: connections drain and pre_stop hooks run."""
-        return self in (StopCause.ORDERED, StopCause.MACHINE, StopCause.IDLE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -387,6 +384,11 @@ class TaskState:
         return self.state is AttemptState.COMPLETED and is_far
 
     @property
+    def stop_decision(self) -> Stop:
+        """The decision for which it is STOPPING."""
+        return Stop(self.stop_cause or StopCause.ORDERED, self.reason)
+
+    @property
     def version(self) -> tuple[int, AttemptState]:
         """(attempt, state), which never decreases."""
         return (self.attempt, self.state)
@@ -426,15 +428,7 @@ class Command:
     deadline_at_s: float | None = None
 
 
-_UNHEALTHY_REASON: Final = "its health check failed"
 _SCALED_TO_ZERO_REASON: Final = "scaled to zero until a client connects"
-_REBOOT_REASON: Final = "the node was rebooted"
-_LEASE_EXPIRED_REASON: Final = (
-    "its singleton lease expired: the leader was unreachable for too long"
-)
-_FENCED_REASON: Final = (
-    "it was stopped because the write lease of its volume expired: the witnesses did not respond"
-)
 _COMMAND_BY_STATE: Final[Mapping[AttemptState, CommandKind]] = MappingProxyType(
     {
         _Attempt.PENDING: CommandKind.WAIT,
@@ -568,7 +562,7 @@ def _on_stop_requested(
     assert isinstance(event, DesiredStateChanged)
     if event.is_wanted or not state.is_wanted:
         return state
-    return replace(_enter_stopping(state, StopCause.ORDERED, now), is_wanted=False)
+    return replace(_enter_stopping(state, decide_stop(StopCause.ORDERED), now), is_wanted=False)
 
 
 def _on_stop_requested_after_exit(
@@ -581,25 +575,23 @@ def _on_stop_requested_after_exit(
     return replace(state, is_wanted=False, next_attempt_unix_s=0.0)
 
 
-def _enter_stopping(
-    state: TaskState, cause: StopCause, now: ClockReading, reason: str = ""
-) -> TaskState:
-    entered = _enter_state(state, _Attempt.STOPPING, now, reason)
-    return replace(entered, stop_cause=cause, deadline_at_s=None)
+def _enter_stopping(state: TaskState, decision: Stop, now: ClockReading) -> TaskState:
+    entered = _enter_state(state, _Attempt.STOPPING, now, decision.reason)
+    return replace(entered, stop_cause=decision.cause, deadline_at_s=None)
 
 
 def _on_host_shutdown(
     state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
 ) -> TaskState:
     assert isinstance(event, HostShuttingDown)
-    return _enter_stopping(state, StopCause.MACHINE, now, _REBOOT_REASON)
+    return _enter_stopping(state, decide_stop(StopCause.MACHINE), now)
 
 
 def _on_idle(
     state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
 ) -> TaskState:
     assert isinstance(event, BecameIdle)
-    return _enter_stopping(state, StopCause.IDLE, now, "it has no connections")
+    return _enter_stopping(state, decide_stop(StopCause.IDLE), now)
 
 
 def _enter_scaled_to_zero(state: TaskState, now: ClockReading) -> TaskState:
@@ -634,22 +626,21 @@ def _on_start_deadline(
     assert isinstance(event, StartDeadlineExceeded)
     last = f": {state.reason}" if state.reason else ""
     reason = f"it did not start within {START_DEADLINE_S:g} s{last}"
-    return _enter_stopping(state, StopCause.DEADLINE, now, reason)
+    return _enter_stopping(state, decide_stop(StopCause.DEADLINE, reason), now)
 
 
 def _on_hook_failed(
     state: TaskState, event: TaskEvent, _rules: RestartRules, now: ClockReading
 ) -> TaskState:
     assert isinstance(event, HookFailed)
-    return _enter_stopping(state, StopCause.HOOK_FAILED, now, event.reason)
+    return _enter_stopping(state, decide_stop(StopCause.HOOK_FAILED, event.reason), now)
 
 
 def _on_health_observed(
     state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
 ) -> TaskState:
     assert isinstance(event, HealthObserved)
-    is_unhealthy = state.state is _Attempt.RUNNING and event.health is Health.UNHEALTHY
-    if event.health is state.health and not (is_unhealthy and _should_stop_unhealthy(rules)):
+    if event.health is state.health:
         return state
     updated = replace(state, health=event.health)
     if state.state is not _Attempt.RUNNING:
@@ -659,24 +650,36 @@ def _on_health_observed(
     return replace(updated, reason=state.remark)
 
 
-def _should_stop_unhealthy(rules: RestartRules) -> bool:
-    """Return whether to stop an unhealthy container.
-
-    Not if it would never restart, or if it has data: a database under load fails slow checks
-    while it accepts writes, and its recovery takes longer still.
-    """
-    restarts = rules.restart.condition is not RestartCondition.NONE
-    return rules.is_job or (restarts and not rules.has_data)
+def _on_restart_reviewed(
+    state: TaskState, event: TaskEvent, rules: RestartRules, now: ClockReading
+) -> TaskState:
+    assert isinstance(event, RestartReviewed)
+    if state.health is not Health.UNHEALTHY:
+        return state
+    check_failure = parse_check_failure(state.reason)
+    return _handle_unhealthy(state, check_failure, rules, now, event.slots_ahead)
 
 
 def _handle_unhealthy(
-    state: TaskState, check_failure: str, rules: RestartRules, now: ClockReading
+    state: TaskState,
+    check_failure: str,
+    rules: RestartRules,
+    now: ClockReading,
+    slots_ahead: tuple[str, ...] | None = None,
 ) -> TaskState:
-    """Stop an unhealthy container, unless it would not be restarted: it may still recover."""
-    reason = f"{_UNHEALTHY_REASON}: {check_failure}" if check_failure else _UNHEALTHY_REASON
-    if not _should_stop_unhealthy(rules):
-        return replace(state, reason=reason[:REASON_LENGTH_MAX])
-    return _enter_stopping(state, StopCause.UNHEALTHY, now, reason)
+    """Stop an unhealthy container, or record why it keeps running."""
+    decision = decide_unhealthy_stop(rules, check_failure, slots_ahead)
+    if not isinstance(decision, Keep):
+        return _enter_stopping(state, decision, now)
+    reason = decision.reason[:REASON_LENGTH_MAX]
+    return state if reason == state.reason else replace(state, reason=reason)
+
+
+def _on_previous_container_stopped(
+    state: TaskState, event: TaskEvent, _rules: RestartRules, _now: ClockReading
+) -> TaskState:
+    assert isinstance(event, PreviousContainerStopped)
+    return replace(state, interruption=event.decision.reason)
 
 
 def _on_exited(
@@ -705,11 +708,11 @@ def format_exit_reason(event: ContainerExited) -> str:
 
 def _describe_exit(event: ContainerExited) -> str:
     if event.is_reboot:
-        return _REBOOT_REASON
+        return REASON_BY_CAUSE[StopCause.MACHINE]
     if event.has_lease_expired:
-        return _LEASE_EXPIRED_REASON
+        return REASON_BY_CAUSE[StopCause.LEASE_EXPIRED]
     if event.is_fenced:
-        return _FENCED_REASON
+        return REASON_BY_CAUSE[StopCause.FENCED]
     if event.oom_killed:
         return "it was killed: out of memory (raise its memory limit, or reduce its memory use)"
     if event.error:
@@ -731,7 +734,7 @@ def _on_container_gone(
     gone = replace(state, container_id="")
     reason = "its container was removed outside dray"
     if event.is_reboot:
-        reason = _REBOOT_REASON
+        reason = REASON_BY_CAUSE[StopCause.MACHINE]
     return _end_attempt(gone, _Attempt.FAILED, reason, rules, now, is_own=not event.is_reboot)
 
 
@@ -916,6 +919,7 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = Ma
         (_Attempt.STARTING, ContainerStarted): _on_started,
         (_Attempt.STARTING, HookFailed): _on_hook_failed,
         (_Attempt.STARTING, HealthObserved): _on_health_observed,
+        (_Attempt.STARTING, PreviousContainerStopped): _on_previous_container_stopped,
         (_Attempt.STARTING, ContainerExited): _on_exited,
         (_Attempt.STARTING, ContainerGone): _on_container_gone,
         (_Attempt.STARTING, StepRejected): _on_step_refused,
@@ -924,6 +928,8 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = Ma
         (_Attempt.STARTING, DesiredStateChanged): _on_stop_requested,
         (_Attempt.STARTING, HostShuttingDown): _on_host_shutdown,
         (_Attempt.RUNNING, HealthObserved): _on_health_observed,
+        (_Attempt.RUNNING, RestartReviewed): _on_restart_reviewed,
+        (_Attempt.RUNNING, PreviousContainerStopped): _on_previous_container_stopped,
         (_Attempt.RUNNING, ContainerExited): _on_exited,
         (_Attempt.RUNNING, ContainerGone): _on_container_gone,
         (_Attempt.RUNNING, StepFailed): _on_step_failed,

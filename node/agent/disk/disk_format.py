@@ -266,6 +266,7 @@ def _task_to_fields(state: TaskState) -> dict[str, Any]:
         "oom_kills_total": state.oom_kills_total,
         "short_runs_s": list(state.short_runs_s),
         "service_revision": state.service_revision,
+        "interruption": state.interruption,
     }
 
 
@@ -285,6 +286,7 @@ def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
         oom_kills_total=int(fields.get("oom_kills_total") or 0),
         short_runs_s=tuple(float(ran_s) for ran_s in fields.get("short_runs_s") or ()),
         service_revision=int(fields.get("service_revision") or 0),
+        interruption=str(fields.get("interruption") or ""),
     )
     return replace(base, **{name: fields[name] for name in _JSON_NATIVE_FIELDS})
 

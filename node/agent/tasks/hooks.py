@@ -1,18 +1,15 @@
-"""Runs a container's post_start and pre_stop lifecycle hooks, and stops it gracefully."""
+"""Runs a container's post_start and pre_stop lifecycle hooks."""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 from typing import Final
 
-from dray.clock import Clock
-from dray.errors import DrayError, NotFound
-from dray.model import ContainerSpec, Hook
+from dray.errors import NotFound
+from dray.model import Hook
 from dray.node.runtime.core.output_tail import format_output_tail
 from dray.node.runtime.interface import ExecRequest, Runtime
 
-__all__ = ["HOOK_OUTPUT_BYTES_MAX", "execute_hook", "run_hook", "stop_gracefully"]
+__all__ = ["HOOK_OUTPUT_BYTES_MAX", "execute_hook", "run_hook"]
 
 HOOK_OUTPUT_BYTES_MAX: Final = 300  # the end of a failed hook's output that its reason shows
 
@@ -47,19 +44,3 @@ async def execute_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:
         return ""
     tail = format_output_tail(output)
     return f"failed with exit code {status}" + (f": {tail}" if tail else "")
-
-
-async def stop_gracefully(
-    runtime: Runtime, clock: Clock, container_id: str, spec: ContainerSpec
-) -> None:
-    """Run the pre_stop hooks, then stop the container, both within its grace period.
-
-    Failures of hooks are ignored.
-    """
-    started_at_s = clock.monotonic_s()
-    with contextlib.suppress(TimeoutError, DrayError):
-        async with asyncio.timeout(spec.stop_grace_s):
-            for hook in spec.pre_stop:
-                await run_hook(runtime, container_id, hook)
-    spent_s = clock.monotonic_s() - started_at_s if spec.pre_stop else 0.0
-    await runtime.stop(container_id, signal="", grace_s=max(0.0, spec.stop_grace_s - spent_s))

@@ -13,6 +13,7 @@ from dray.errors import DrayError, InternalError
 from dray.model import AttemptState
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
+from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import (
     Command,
     CommandKind,
@@ -125,7 +126,8 @@ class TaskRunner:
         """Stop any container of a refused attempt, then return the refusal."""
         if not event.refused.retryable:
             try:
-                await self._steps.stop(self._context.get_attempt_spec(state), state)
+                decision = decide_stop(StopCause.REJECTED, event.refused.message)
+                await self._steps.stop(self._context.get_attempt_spec(state), state, decision)
             except InternalError:
                 raise
             except DrayError as error:
@@ -146,7 +148,8 @@ class TaskRunner:
         if not await self._wait_unless_woken(current):
             return None
         if current.kind is CommandKind.STOP:
-            return await self._steps.stop(self._context.get_attempt_spec(state), state)
+            work = self._context.get_attempt_spec(state)
+            return await self._steps.stop(work, state, state.stop_decision)
         assert current.deadline_at_s is not None, state
         remaining_s = current.deadline_at_s - self._clock.monotonic_s()
         try:

@@ -29,6 +29,7 @@ from dray.node.agent.core.container_request import (
     resolve_non_cluster_network,
 )
 from dray.node.agent.core.placeholders import build_placeholder_values, expand_placeholders
+from dray.node.agent.core.stop_gate import Stop, StopCause, decide_stop
 from dray.node.agent.core.task import (
     ClockReading,
     ContainerCreated,
@@ -49,9 +50,10 @@ from dray.node.agent.core.task import (
 from dray.node.agent.tasks.anonymous_volumes import AnonymousVolumeManager
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.agent.tasks.docker_sockets import API_NOT_SERVED_WARNING, DockerSockets
-from dray.node.agent.tasks.hooks import run_hook, stop_gracefully
+from dray.node.agent.tasks.hooks import run_hook
 from dray.node.agent.tasks.images import PeerImageFetcher, TaskImageProvider, can_use_local_image
 from dray.node.agent.tasks.platforms import PlatformChecker
+from dray.node.agent.tasks.stopping import stop_container
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
 from dray.node.core.volumes import VolumePlan, build_volume_request, plan_volumes
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
@@ -158,6 +160,10 @@ class StepContext(Protocol):
 
     async def wait_for_endpoint_withdrawal(self, service: ServiceKey) -> bool:
         """Wait until clients stop using withdrawn endpoints; return whether others remain."""
+        ...
+
+    def on_previous_container_stopped(self, task_id: TaskId, decision: Stop) -> None:
+        """Report that the container of a task's earlier attempt was stopped."""
         ...
 
     def on_process_exited(self, container_id: str, *, may_return: bool) -> None:
@@ -488,7 +494,7 @@ class TaskStepExecutor:
         event = await self._start_container(work, state)
         has_failed = isinstance(event, StepRejected | HookFailed)
         if has_failed and await self._write_leases.has_stopped(work, state.container_id):
-            await self._runtime.stop(state.container_id, signal="", grace_s=0.0)
+            await self._stop_container(work, state.container_id, decide_stop(StopCause.FENCED))
             return ContainerExited(None, is_fenced=True)
         return event
 
@@ -521,8 +527,14 @@ class TaskStepExecutor:
         """Free the task's address if `docker restart` revived the container that had exited."""
         if work.attempt > 1:
             previous = await self.find_container(replace(work, attempt=work.attempt - 1))
-            if previous is not None:
-                await self._runtime.stop(previous.container_id, signal="", grace_s=0.0)
+            if previous is not None and previous.state is not ContainerState.EXITED:
+                await self.stop_revived_container(work, previous.container_id)
+
+    async def stop_revived_container(self, work: AttemptSpec, container_id: str) -> None:
+        """Stop the container of an earlier attempt, which a user has started again."""
+        decision = decide_stop(StopCause.REVIVED)
+        await self._stop_container(work, container_id, decision)
+        self._context.on_previous_container_stopped(work.task.task_id, decision)
 
     async def _connect_ipv6(self, work: AttemptSpec, state: TaskState) -> None:
         # A state that was rebuilt from its container lacks `address6`.
@@ -611,7 +623,7 @@ class TaskStepExecutor:
 
     # ---- stop ------------------------------------------------------------------------------------
 
-    async def stop(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
+    async def stop(self, work: AttemptSpec, state: TaskState, decision: Stop) -> TaskEvent:
         """Withdraw the endpoint, drain connections, run pre_stop hooks, then stop the container."""
         container_id = state.container_id
         if not container_id:
@@ -631,15 +643,15 @@ class TaskStepExecutor:
             has_others = await self._context.wait_for_endpoint_withdrawal(
                 work.task.slot.service_key
             )
-        is_graceful = state.stop_cause is not None and state.stop_cause.is_graceful
-        if has_others and state.address and is_graceful:
+        if has_others and state.address and decision.cause.is_graceful:
             await self._drain_connections(container.pid, spec.stop_grace_s)
-        if is_graceful:
-            await stop_gracefully(self._runtime, self._clock, container_id, spec)
-        else:
-            await self._runtime.stop(container_id, signal="", grace_s=spec.stop_grace_s)
+        await self._stop_container(work, container_id, decision)
         await self._anonymous_volumes.record_volume_use(work, container_id)
         return ContainerStopped()
+
+    async def _stop_container(self, work: AttemptSpec, container_id: str, decision: Stop) -> None:
+        spec = work.spec_entry.template.container
+        await stop_container(self._runtime, self._clock, container_id, spec, decision)
 
     async def _drain_connections(self, pid: int, grace_s: float) -> None:
         """Wait until a container has no TCP connections left, for at most its grace period."""

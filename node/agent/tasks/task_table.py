@@ -20,7 +20,14 @@ from types import MappingProxyType
 from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.model import AttemptReport, AttemptState, Health, RestartPolicy, ServiceKey
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    Health,
+    RestartPolicy,
+    ServiceKey,
+    UnhealthyAction,
+)
 from dray.model.project import has_data
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
@@ -39,9 +46,8 @@ __all__ = ["ChangeSignal", "ReportOverride", "TaskTable"]
 
 _WRITE_DEBOUNCE_S = 0.01
 _WRITE_RETRY_INTERVAL_S = 1.0  # after a failed write
-_DEFAULT_RESTART_RULES = RestartRules(
-    RestartPolicy(delay_s=0.0)
-)  # such a task waits for an assignment anyway
+# Such a task waits for an assignment before it starts again, and may have data.
+_DEFAULT_RESTART_RULES = RestartRules(RestartPolicy(delay_s=0.0), on_unhealthy=UnhealthyAction.KEEP)
 
 
 class ChangeSignal:
@@ -155,7 +161,10 @@ class TaskTable:
         for task in assigned.assignment.tasks:
             entry = assigned.get_spec_entry(task)
             self._rules_by_task[task.task_id] = RestartRules(
-                entry.template.restart, entry.is_job, has_data(entry.template.container)
+                entry.template.restart,
+                entry.is_job,
+                has_data(entry.template.container),
+                entry.on_unhealthy,
             )
 
     def get_restart_rules(self, task_id: TaskId) -> RestartRules:

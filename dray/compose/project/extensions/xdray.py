@@ -40,6 +40,7 @@ from dray.model import (
     StringMap,
     TaintEffect,
     Toleration,
+    UnhealthyAction,
     VolumeLoss,
 )
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
@@ -129,6 +130,7 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
             (cursor.child("session_affinity").as_str() or "none").upper()
         ],
         prefer_same_zone=cursor.child("prefer_same_zone").as_bool(),
+        on_unhealthy=UnhealthyAction.__members__.get(cursor.child("on_unhealthy").as_str().upper()),
         schedule=timing.schedule,
         schedule_timezone=timing.timezone,
         unavailable_max=cursor.child("unavailable_max").as_optional_int(),

@@ -14,6 +14,7 @@ from dray.model import (
     RestartCondition,
     RestartPolicy,
     SlotKey,
+    UnhealthyAction,
 )
 from dray.names import TaskId
 from dray.node.agent.core.restarts import EXIT_HISTORY_MAX, RESTART_DELAY_MAX_S, RESTART_DELAY_MIN_S
@@ -34,6 +35,7 @@ from dray.node.agent.core.task import (
     HookFailed,
     HostShuttingDown,
     ImageReady,
+    RestartReviewed,
     RestartRules,
     StartDeadlineExceeded,
     StepFailed,
@@ -51,7 +53,7 @@ from dray.node.runtime.interface import RefusalKind, Refused
 
 S = AttemptState
 NOW = ClockReading(100.0, 1_700_000_000.0)
-RULES = RestartRules(RestartPolicy(delay_s=5.0))
+RULES = RestartRules(RestartPolicy(delay_s=5.0), on_unhealthy=UnhealthyAction.RESTART_AT_ONCE)
 NEVER = RestartRules(RestartPolicy(RestartCondition.NONE))
 AWAY = StepFailed("the Docker Engine does not respond")
 NO_IMAGE = StepRejected(Refused(RefusalKind.IMAGE_NOT_FOUND, "no such image: nginx:nope"))
@@ -71,6 +73,7 @@ EVENTS: tuple[TaskEvent, ...] = (
     ContainerGone(),
     HealthObserved(Health.HEALTHY),
     HealthObserved(Health.UNHEALTHY),
+    RestartReviewed(()),
     ContainerStopped(),
     BecameIdle(),
     ConnectionArrived(),
@@ -265,8 +268,7 @@ def test_who_is_not_restarted_may_get_well() -> None:
     assert ill.reason == "its health check failed: exit code 1"
     well = run(ill, HealthObserved(Health.HEALTHY), rules=NEVER)
     assert (well.state, well.health, well.reason) == (S.RUNNING, Health.HEALTHY, "")
-    again = HealthObserved(Health.UNHEALTHY, "exit code 1")
-    assert run(ill, again).state is S.STOPPING, "its service is restarted from now on"
+    assert run(ill, RestartReviewed()).state is S.STOPPING, "its service is restarted from now on"
     began = ContainerStarted(NOW.unix_s, Health.UNHEALTHY)
     assert run(a_state(S.STARTING), began, rules=NEVER).state is S.RUNNING
     job = RestartRules(NEVER.restart, is_job=True)

@@ -124,7 +124,7 @@ async def stopped_after_s(
         started_unix_s=1.0,
     )
     began_s = clock.monotonic_s()
-    stopping = asyncio.create_task(steps.stop(work, state))
+    stopping = asyncio.create_task(steps.stop(work, state, state.stop_decision))
     while not stopping.done():
         found = await runtime.inspect(made.container_id)
         assert found is not None

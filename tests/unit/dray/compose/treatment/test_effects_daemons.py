@@ -286,6 +286,7 @@ SERVICE: Final[dict[str, _Case]] = {
     "x-dray.docker_socket": ({}, _x("docker_socket", "engine")),
     "x-dray.read_metrics": ({}, _x("read_metrics", True)),
     "x-dray.prefer_same_zone": ({}, _x("prefer_same_zone", True)),
+    "x-dray.on_unhealthy": ({}, _x("on_unhealthy", "keep")),
     "x-dray.session_affinity": ({}, _x("session_affinity", "client_ip")),
     "x-dray.ingress": ({}, _x("ingress", ["a.test:80/https"])),
     **{

@@ -1,0 +1,155 @@
+"""Decides whether the node stops a container, and names the reason. Every stop passes here.
+
+It is the node's counterpart of the scheduler's stop gate. The reason becomes that of the task's
+attempt, which the leader turns into an event and shows in `dray ps -a` and `dray explain`.
+
+Only a failed health check can be refused: the container still runs, and may recover. The guard of
+singletons and the fence of volumes kill without the daemon, which names their reasons afterwards.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from dray.model import RestartCondition, RestartPolicy, UnhealthyAction
+
+__all__ = [
+    "REASON_BY_CAUSE",
+    "Keep",
+    "RestartRules",
+    "Stop",
+    "StopCause",
+    "decide_stop",
+    "decide_unhealthy_stop",
+    "parse_check_failure",
+]
+
+_KEPT_PREFIX: Final = "; it keeps running"
+_CHECK_FAILURE_LENGTH_MAX: Final = 300  # characters; leaves room in a reason for why it is kept
+_NAMED_SLOTS_MAX: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class RestartRules:
+    """What the state machine needs from the task's service revision."""
+
+    restart: RestartPolicy
+    is_job: bool = False
+    has_data: bool = False
+    on_unhealthy: UnhealthyAction | None = None
+
+
+class StopCause(enum.Enum):
+    """Why a container is being stopped."""
+
+    ORDERED = 1
+    """By the leader, which records the reason."""
+    UNHEALTHY = 2
+    DEADLINE = 3
+    """It did not start in time."""
+    HOOK_FAILED = 4
+    """A post_start hook failed."""
+    MACHINE = 5
+    """The host is shutting down; the task starts again after the boot."""
+    IDLE = 6
+    """It has no connections; the task starts again with the next one."""
+    # A task is never STOPPING for the following, so they are never stored.
+    REJECTED = 7
+    """A step of its attempt was refused."""
+    LEASE_EXPIRED = 8
+    FENCED = 9
+    REVIVED = 10
+    """Its attempt is over, and a user has started it again."""
+
+    @property
+    def is_graceful(self) -> bool:
+        """Whether this is a graceful stop: connections drain and pre_stop hooks run."""
+        return self in (StopCause.ORDERED, StopCause.MACHINE, StopCause.IDLE)
+
+    @property
+    def is_immediate(self) -> bool:
+        """Whether there is no grace period, because another container may use the same data."""
+        return self in (StopCause.FENCED, StopCause.REVIVED)
+
+
+REASON_BY_CAUSE: Final[Mapping[StopCause, str]] = {
+    StopCause.ORDERED: "",
+    StopCause.UNHEALTHY: "its health check failed",
+    StopCause.DEADLINE: "it did not start in time",
+    StopCause.HOOK_FAILED: "a post_start hook failed",
+    StopCause.MACHINE: "the node was rebooted",
+    StopCause.IDLE: "it has no connections",
+    StopCause.REJECTED: "its start was refused",
+    StopCause.LEASE_EXPIRED: "its singleton lease expired: the leader was unreachable for too long",
+    StopCause.FENCED: (
+        "it was stopped because the write lease of its volume expired: "
+        "the witnesses did not respond"
+    ),
+    StopCause.REVIVED: "its previous container was started outside dray, and was stopped again",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Stop:
+    """The decision to stop a container, with the reason for users."""
+
+    cause: StopCause
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Keep:
+    """The decision to let an unhealthy container run; with `needs_turn`, only until its turn."""
+
+    reason: str
+    needs_turn: bool = False
+
+
+def decide_stop(cause: StopCause, reason: str = "") -> Stop:
+    """Decide a stop that nothing may delay; `reason` replaces the general one of its cause."""
+    assert cause is not StopCause.UNHEALTHY, "see `decide_unhealthy_stop`"
+    return Stop(cause, reason or REASON_BY_CAUSE[cause])
+
+
+def decide_unhealthy_stop(
+    rules: RestartRules, check_failure: str, slots_ahead: Sequence[str] | None = None
+) -> Stop | Keep:
+    """Decide whether an unhealthy container is stopped now.
+
+    Args:
+        rules: Its service's rules.
+        check_failure: How its check failed; may be empty.
+        slots_ahead: The replicas whose restarts come first; empty: it is its turn; None: unknown.
+    """
+    parts = (REASON_BY_CAUSE[StopCause.UNHEALTHY], check_failure[:_CHECK_FAILURE_LENGTH_MAX])
+    reason, action = ": ".join(filter(None, parts)), rules.on_unhealthy
+    would_end = rules.restart.condition is RestartCondition.NONE and not rules.is_job
+    if action is UnhealthyAction.KEEP or would_end:
+        return Keep(reason)
+    if action is UnhealthyAction.RESTART_AT_ONCE or rules.is_job:
+        return Stop(StopCause.UNHEALTHY, reason)
+    if action is None and rules.has_data:
+        # A database under load fails slow checks while it accepts writes; recovery takes longer.
+        return Keep(
+            f"{reason}{_KEPT_PREFIX} because it has data; "
+            "use `dray restart`, or set x-dray.on_unhealthy"
+        )
+    if slots_ahead is None:
+        return Keep(reason, needs_turn=True)
+    if slots_ahead:
+        names = ", ".join(slots_ahead[:_NAMED_SLOTS_MAX])
+        return Keep(
+            f"{reason}{_KEPT_PREFIX} until after the restart of {names}; "
+            "to restart more at a time, raise x-dray.unavailable_max",
+            needs_turn=True,
+        )
+    return Stop(StopCause.UNHEALTHY, reason)
+
+
+def parse_check_failure(reason: str) -> str:
+    """Return how a check failed, given a reason from `decide_unhealthy_stop`; else empty."""
+    summary, _, check_failure = reason.partition(_KEPT_PREFIX)[0].partition(": ")
+    return check_failure if summary == REASON_BY_CAUSE[StopCause.UNHEALTHY] else ""
