@@ -389,7 +389,11 @@ class _Node:
             base.clock,
             self._proxy_requests.route_counts,
             self._network.build_encryption_report,
-            (self._upgrader.send_reports, self._proxy.send_reports),
+            (
+                self._upgrader.send_reports,
+                self._proxy.send_reports,
+                self._network.port_reporter.send_reports,
+            ),
         )
         parts = SessionDependencies(
             base.disk,

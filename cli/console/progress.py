@@ -160,6 +160,8 @@ _SYMBOL_BY_OUTCOME: Final = {
     "ROLLED_BACK": "↩",
     "PAUSED": "✘",
     "FAILED": "✘",
+    "CRASH_LOOP": "✘",
+    "BLOCKED": "✘",
 }
 _STYLE_BY_OUTCOME: Final = {
     "CONVERGED": "green",
@@ -167,4 +169,6 @@ _STYLE_BY_OUTCOME: Final = {
     "ROLLED_BACK": "red",
     "PAUSED": "red",
     "FAILED": "red",
+    "CRASH_LOOP": "red",
+    "BLOCKED": "red",
 }

@@ -22,8 +22,9 @@ from dray.cli.views.text import (
     rollout_to_json,
 )
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
-from dray.model import ONLY_BY_HAND
-from dray.views import Problem
+from dray.model import ONLY_BY_HAND, PublishMode
+from dray.views import Problem, SlotState
+from dray.views.text import pluralize
 
 if TYPE_CHECKING:
     from dray.model import AttemptReport
@@ -196,6 +197,24 @@ def _summarize_slots(service: Service) -> str:
     return "no tasks"
 
 
+def _port_lines(service: Service) -> list[str]:
+    """Return where a service's ports are published, by mode."""
+    lacking = service.unpublished_nodes
+    is_running = any(count.state is SlotState.RUNNING for count in service.slots)
+    ingress = (
+        f"not published on {pluralize(lacking, 'node')}" if lacking else "published on every node"
+    )
+    host = (
+        "published on the nodes that run it" if is_running else "not published while no task runs"
+    )
+    heads = {PublishMode.INGRESS: ingress, PublishMode.HOST: host}
+    return [
+        f"{head}: {format_ports(ports)}"
+        for mode, head in heads.items()
+        if (ports := [port for port in service.record.spec.ports if port.mode is mode])
+    ]
+
+
 @dataclass(frozen=True, slots=True)
 class ExplainView:
     """The explanation of why a service has not converged."""
@@ -210,9 +229,9 @@ class ExplainView:
             record = service.record
             name = f"{record.project}/{record.spec.name}"
             lines.append(f"{name}: {_summarize_slots(service)}")
-            for mode, where in (("INGRESS", "every node"), ("HOST", "the nodes that run it")):
-                if ports := [port for port in record.spec.ports if port.mode.name == mode]:
-                    lines.append(f"published on {where}: {format_ports(ports)}")
+            lines += _port_lines(service)
+            if service.blocked_reason:
+                lines.append(f"blocked: {service.blocked_reason}")
             if service.rollout is not None and service.rollout.message:
                 lines.append(f"rollout: {service.rollout.message}")
                 lines += _canary_lines(service.rollout, name)
@@ -247,6 +266,7 @@ class ExplainView:
             "project": service.record.project if service else "",
             "service": service.record.spec.name if service else "",
             "is_converged": service.is_converged if service else False,
+            "blocked_reason": service.blocked_reason if service else "",
             "desired": service.desired if service else 0,
             "restarts": sum(count.restarts for count in slots),
             "crash_looping": sum(count.crash_looping for count in slots),

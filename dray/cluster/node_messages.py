@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
+from dray.cluster.port_reports import PortReport
 from dray.cluster.replication import ReplicaSession
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport
 from dray.model import (
@@ -351,6 +352,7 @@ Up: TypeAlias = (
     | VolumeReport
     | KeptVolumeReport
     | IngressReport
+    | PortReport
     | GrantRequest
     | RequestReport
     | EncryptionReport

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.errors import Unavailable
@@ -21,6 +21,9 @@ __all__ = [
     "wait_for_outcome",
     "wait_with_timeout",
 ]
+
+# Nodes probe a busy port every second, and the user may just have freed it.
+_RECHECK_DELAY_S: Final = 2.0
 
 
 def select_awaited_revisions(changes: Iterable[ServiceChange]) -> dict[str, int]:
@@ -57,6 +60,16 @@ async def wait_for_outcome(
     client: Client, project: str, progress: RolloutTracker, show: Callable[[list[str]], None]
 ) -> WaitOutcome:
     """Watch a project until the awaited services have converged or failed."""
+    outcome = await _watch_until_outcome(client, project, progress, show)
+    if outcome is not WaitOutcome.BLOCKED:
+        return outcome
+    await asyncio.sleep(_RECHECK_DELAY_S)
+    return await _watch_until_outcome(client, project, progress, show)
+
+
+async def _watch_until_outcome(
+    client: Client, project: str, progress: RolloutTracker, show: Callable[[list[str]], None]
+) -> WaitOutcome:
     # Tasks are far more numerous than services, so they are watched only when needed.
     for kinds in ([WatchKind.SERVICE], [WatchKind.SERVICE, WatchKind.TASK]):
         replies = client.watch(kinds, project, is_patient=True, with_environment=False)
@@ -103,6 +116,9 @@ def describe_failure(
             )
         case WaitOutcome.CRASH_LOOP:
             text = f"{service} is in a crash loop; the cluster keeps restarting it"
+            return text, {f"dray explain {service}": "says why", **retry}
+        case WaitOutcome.BLOCKED:
+            text = f"{service} is blocked, and waiting does not help"
             return text, {f"dray explain {service}": "says why", **retry}
         case WaitOutcome.ROLLED_BACK:
             text = (

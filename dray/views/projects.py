@@ -256,6 +256,10 @@ class Service:
         watched_until_unix_s: If only the monitoring period keeps it from being converged: when that
             ends, by the scheduler's clock. Otherwise 0.
         failed: Slots that have failed and are not run again until the service is changed.
+        blocked_reason: Why it cannot converge until a user acts: another program holds its port, or
+            a dependency has ended for good. Empty: waiting may help.
+        unpublished_nodes: Ready nodes that refuse one of its ports in ingress mode, or have not
+            confirmed them.
     """
 
     record: ServiceRecord
@@ -266,6 +270,8 @@ class Service:
     problems: tuple[str, ...] = ()
     watched_until_unix_s: float = 0.0
     failed: int = 0
+    blocked_reason: str = ""
+    unpublished_nodes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from dray.clock import Clock, SystemClock
+from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
 from dray.errors import DrayError
 from dray.model import (
     UNPUBLISHED,
@@ -89,7 +90,8 @@ class LoadBalancerTable:
         self._kernel_table_may_differ = False  # the kernel's table may differ after a failed write
         self._hairpins = HairpinModeTracker()
         self._conntrack_error = ""
-        self._port_errors_by_service: dict[ServiceKey, tuple[str, ...]] = {}
+        self._port_errors_by_service: dict[ServiceKey, tuple[PortRefusal, ...]] = {}
+        self._port_digests: dict[ServiceKey, bytes] = {}
         self.configure(config)
 
     def configure(self, config: NetworkConfig) -> None:
@@ -261,11 +263,27 @@ class LoadBalancerTable:
         self._kernel_table_may_differ = False
         self._after_table_write()
 
+    def list_service_ports(
+        self, ipv6_refusals: Mapping[str, tuple[PortRefusal, ...]]
+    ) -> tuple[ServicePorts, ...]:
+        """Return the ports in ingress mode as last computed, with the IPv6 proxy's refusals."""
+        return tuple(
+            ServicePorts(
+                key,
+                digest,
+                self._port_errors_by_service.get(key, ())
+                + ipv6_refusals.get(f"{key.project}/{key.service}", ()),
+            )
+            for key, digest in self._port_digests.items()
+        )
+
     def problems(self) -> tuple[str, ...]:
         """Return a message for each current problem."""
         problems = [self._conntrack_error] if self._conntrack_error else []
         problems += [
-            problem for refusals in self._port_errors_by_service.values() for problem in refusals
+            f"{key.project}/{key.service}{UNPUBLISHED}{refusal.reason}"
+            for key, refusals in self._port_errors_by_service.items()
+            for refusal in refusals
         ]
         problems += [
             (
@@ -339,6 +357,10 @@ class LoadBalancerTable:
         layout = self._table.layout
         entries: NftEntries = {}
         ports: tuple[NodePort, ...] = ()
+        if facts is not None and facts.published:
+            self._port_digests[key] = digest_ports(facts.published)
+        else:
+            self._port_digests.pop(key, None)
         if facts is None:
             self._backend_orders.pop(key, None)
             self._port_claims.release_all_except(name, ())
@@ -426,7 +448,9 @@ class LoadBalancerTable:
             port: self._port_claims.claim_port(claim, name, takes_over=takes_over)
             for port, claim in claims.items()
         }
-        problems = tuple(f"{name}{UNPUBLISHED}{reason}" for reason in refusals.values() if reason)
+        problems = tuple(
+            PortRefusal(str(claims[port]), reason) for port, reason in refusals.items() if reason
+        )
         if problems:
             self._port_errors_by_service[key] = problems
         else:

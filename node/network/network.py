@@ -122,6 +122,7 @@ class OverlayNetwork:
         self._table_writer = TableWriter(
             self._port_claims, self._table_worker, self._faults, clock, handover_max_s, self._ipv6
         )
+        self.port_reporter = self._table_writer.port_reporter
         self._task_addresses = TaskAddressManager(
             directory, self._port_claims, self._table_writer, self._table_worker, clock, resolv_conf
         )

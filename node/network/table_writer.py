@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from dray.clock import Clock
+from dray.cluster.port_reports import ServicePorts
 from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import FactView
@@ -23,6 +24,7 @@ from dray.node.network.faults import NetworkFaults
 from dray.node.network.ipv6.node_ipv6 import NodeIpv6
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaims
+from dray.node.network.port_reports import PortReporter
 from dray.node.network.worker import SerialThreadWorker
 
 __all__ = ["TableWriter"]
@@ -60,6 +62,7 @@ class TableWriter:
             ipv6: Follows each write.
         """
         self._ipv6 = ipv6
+        self.port_reporter = PortReporter(claims, clock)
         self._port_claims = claims
         self._worker = worker
         self._faults = faults
@@ -221,21 +224,23 @@ class TableWriter:
     async def _write_changes(self) -> None:
         balancer = self._require_balancer()
 
-        def write() -> tuple[str, ...]:
+        def write() -> tuple[tuple[str, ...], tuple[ServicePorts, ...]]:
             while self._pending_changes:
                 self._pending_changes.popleft()(balancer)
             balancer.write_changes()
             if self._ipv6 is None or self._config is None:
-                return ()
-            return self._ipv6.sync(self._config, balancer, self._firewall.nft_client)
+                return (), balancer.list_service_ports({})
+            problems = self._ipv6.sync(self._config, balancer, self._firewall.nft_client)
+            return problems, balancer.list_service_ports(self._ipv6.port_refusals)
 
         try:
-            ipv6_problems = await self._worker.run(write)
+            ipv6_problems, ports = await self._worker.run(write)
         except DrayError as error:
             self._faults.replace_faults("table", (str(error),))
             raise
         self._faults.replace_faults("table", balancer.problems())
         self._faults.replace_faults("ipv6", ipv6_problems)
+        self.port_reporter.record_write(ports)
 
     def _require_balancer(self) -> LoadBalancerTable:
         if self._balancer is None:

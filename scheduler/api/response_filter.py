@@ -57,6 +57,7 @@ _HIDDEN_FAULT_MESSAGE: Final = "an operator of the cluster can see the details"
 _DIAGNOSTIC_FIELDS: Final = frozenset(
     {
         "activity",
+        "blocked_reason",
         "message",
         "mounted_by",
         "operation",

@@ -133,6 +133,8 @@ def _update_status_to_json(service: Service) -> Json | None:
         # Otherwise the docker command waits forever for the job to complete.
         message = ": ".join(("the job has failed", *service.problems[:1]))
         return {"State": "paused", "Message": message}
+    if service.blocked_reason:
+        return {"State": "paused", "Message": service.blocked_reason}
     state, rollout = _get_update_state(service), service.rollout
     if not state:
         return None

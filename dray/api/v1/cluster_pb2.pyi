@@ -2132,6 +2132,8 @@ class Service(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     WATCHED_UNTIL_UNIX_S_FIELD_NUMBER: _builtins.int
     FAILED_FIELD_NUMBER: _builtins.int
+    BLOCKED_REASON_FIELD_NUMBER: _builtins.int
+    UNPUBLISHED_NODES_FIELD_NUMBER: _builtins.int
     desired: _builtins.int
     """Slots asked for; of a global service, nodes that fit."""
     is_converged: _builtins.bool
@@ -2145,6 +2147,12 @@ class Service(_message.Message):
     """
     failed: _builtins.int
     """Slots that have failed and are not run again until the service is changed."""
+    blocked_reason: _builtins.str
+    """Why it cannot converge until a user acts: another program holds its port, or a dependency has
+    ended for good. Empty: waiting may help.
+    """
+    unpublished_nodes: _builtins.int
+    """Ready nodes that refuse one of its ports in ingress mode, or have not confirmed them."""
     @_builtins.property
     def record(self) -> _state_pb2.ServiceRecord:
         """The revision asked for."""
@@ -2172,10 +2180,12 @@ class Service(_message.Message):
         problems: _abc.Iterable[_builtins.str] | None = ...,
         watched_until_unix_s: _builtins.float = ...,
         failed: _builtins.int = ...,
+        blocked_reason: _builtins.str = ...,
+        unpublished_nodes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record", "rollout", b"rollout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["desired", b"desired", "failed", b"failed", "is_converged", b"is_converged", "problems", b"problems", "record", b"record", "rollout", b"rollout", "slots", b"slots", "watched_until_unix_s", b"watched_until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_reason", b"blocked_reason", "desired", b"desired", "failed", b"failed", "is_converged", b"is_converged", "problems", b"problems", "record", b"record", "rollout", b"rollout", "slots", b"slots", "unpublished_nodes", b"unpublished_nodes", "watched_until_unix_s", b"watched_until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

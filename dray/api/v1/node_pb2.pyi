@@ -254,6 +254,7 @@ class SessionRequest(_message.Message):
     UPGRADE_FIELD_NUMBER: _builtins.int
     KEPT_VOLUMES_FIELD_NUMBER: _builtins.int
     INGRESS_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """The cluster that the node belongs to; empty only in the Hello of a node that has not joined
     one yet.
@@ -322,6 +323,10 @@ class SessionRequest(_message.Message):
     def ingress(self) -> Global___IngressReport:
         """Which routes its proxy has loaded."""
 
+    @_builtins.property
+    def ports(self) -> Global___PortReport:
+        """Which ports it publishes."""
+
     def __init__(
         self,
         *,
@@ -342,12 +347,13 @@ class SessionRequest(_message.Message):
         upgrade: Global___UpgradeReport | None = ...,
         kept_volumes: Global___KeptVolumeReport | None = ...,
         ingress: Global___IngressReport | None = ...,
+        ports: Global___PortReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignment_result", b"assignment_result", "attempts", b"attempts", "cluster_id", b"cluster_id", "encryption", b"encryption", "evidence", b"evidence", "faults", b"faults", "goodbye", b"goodbye", "grant_request", b"grant_request", "hello", b"hello", "ingress", b"ingress", "kept_volumes", b"kept_volumes", "message", b"message", "orphans", b"orphans", "pong", b"pong", "ports", b"ports", "requests", b"requests", "upgrade", b"upgrade", "usage", b"usage", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes", "ingress"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "attempts", "usage", "faults", "evidence", "pong", "goodbye", "assignment_result", "orphans", "volumes", "grant_request", "requests", "encryption", "upgrade", "kept_volumes", "ingress", "ports"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -1607,6 +1613,96 @@ class LoadedRoutes(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___LoadedRoutes: _TypeAlias = LoadedRoutes  # noqa: Y015
+
+@_typing.final
+class PortReport(_message.Message):
+    """The ports in the node's table as last written. Sent whole, on each new stream and when it changes."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICES_FIELD_NUMBER: _builtins.int
+    BUSY_PORTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServicePorts]:
+        """One for each service with ports in ingress mode."""
+
+    @_builtins.property
+    def busy_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Ports in either mode that a service wants, and another program has held for 3 s; at most 256."""
+
+    def __init__(
+        self,
+        *,
+        services: _abc.Iterable[Global___ServicePorts] | None = ...,
+        busy_ports: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["busy_ports", b"busy_ports", "services", b"services"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PortReport: _TypeAlias = PortReport  # noqa: Y015
+
+@_typing.final
+class ServicePorts(_message.Message):
+    """The ports of one service in a node's table."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    DIGEST_FIELD_NUMBER: _builtins.int
+    REFUSALS_FIELD_NUMBER: _builtins.int
+    digest: _builtins.bytes
+    """Identifies its ports in ingress mode, including the refused ones."""
+    @_builtins.property
+    def service(self) -> _state_pb2.ServiceKey:
+        """The service."""
+
+    @_builtins.property
+    def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___PortRefusal]:
+        """Those that are not published."""
+
+    def __init__(
+        self,
+        *,
+        service: _state_pb2.ServiceKey | None = ...,
+        digest: _builtins.bytes = ...,
+        refusals: _abc.Iterable[Global___PortRefusal] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "refusals", b"refusals", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServicePorts: _TypeAlias = ServicePorts  # noqa: Y015
+
+@_typing.final
+class PortRefusal(_message.Message):
+    """A port that a node cannot publish."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PORT_FIELD_NUMBER: _builtins.int
+    REASON_FIELD_NUMBER: _builtins.int
+    port: _builtins.str
+    """Such as "8080/tcp" or "[::1]:53/udp"."""
+    reason: _builtins.str
+    """Why."""
+    def __init__(
+        self,
+        *,
+        port: _builtins.str = ...,
+        reason: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["port", b"port", "reason", b"reason"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PortRefusal: _TypeAlias = PortRefusal  # noqa: Y015
 
 @_typing.final
 class IngressCertificate(_message.Message):

@@ -38,6 +38,8 @@ class WaitOutcome(enum.Enum):
     """A job has ended with a failure, and is not run again."""
     CRASH_LOOP = 6
     """A service has kept crashing for as long as it is waited for."""
+    BLOCKED = 7
+    """A service cannot converge until a user frees its port, or fixes a dependency."""
 
 
 _OUTCOME_BY_ROLLOUT_STATE: Final = {
@@ -179,6 +181,7 @@ class RolloutTracker:
             WaitOutcome.PAUSED,
             WaitOutcome.FAILED,
             WaitOutcome.CRASH_LOOP,
+            WaitOutcome.BLOCKED,
         ):
             if outcome in outcomes and WaitOutcome.PENDING not in outcomes:
                 return outcome
@@ -241,7 +244,9 @@ class RolloutTracker:
             and _rollout_in_progress(service) is None
         ):
             return WaitOutcome.CRASH_LOOP  # an update has its own failure action
-        return WaitOutcome.FAILED if is_job_finished(service) else WaitOutcome.PENDING
+        if is_job_finished(service):
+            return WaitOutcome.FAILED
+        return WaitOutcome.BLOCKED if service.blocked_reason else WaitOutcome.PENDING
 
     def _awaits_promotion(self, service: Service) -> bool:
         """Return whether a blue-green update has gone as far as it goes without an operator.
@@ -335,7 +340,8 @@ class RolloutTracker:
             for standing in self.service_progress()
             if standing.outcome is not WaitOutcome.CONVERGED
         ]
-        unconverged.sort(key=lambda standing: standing.outcome is WaitOutcome.PENDING)
+        rank = {WaitOutcome.BLOCKED: 1, WaitOutcome.PENDING: 2}
+        unconverged.sort(key=lambda standing: rank.get(standing.outcome, 0))
         return [standing.service for standing in unconverged]
 
     def problem_lines(self) -> list[str]:
@@ -345,7 +351,7 @@ class RolloutTracker:
             service = self._services.get(name)
             if service is None or service.is_converged:
                 continue
-            problems = service.problems[:PROBLEMS_SHOWN_MAX]
+            problems = _list_problems(service)
             problems = problems or (_restart_loop_hint(service) or _status_text(service),)
             lines += [f"{name}: {problem}" for problem in problems]
         return lines
@@ -440,8 +446,10 @@ def _problems_not_in_status(service: Service) -> tuple[str, ...]:
 
     The reason for a failed rollout is part of its status, and is not repeated.
     """
-    if not service.problems:
+    if not (problems := _list_problems(service)):
         return tuple(filter(None, (_restart_loop_hint(service),)))
-    if service.is_converged or service.problems[0] in _status_text(service):
-        return ()
-    return service.problems[:PROBLEMS_SHOWN_MAX]
+    return () if service.is_converged or problems[0] in _status_text(service) else problems
+
+
+def _list_problems(service: Service) -> tuple[str, ...]:
+    return tuple(filter(None, (service.blocked_reason, *service.problems)))[:PROBLEMS_SHOWN_MAX]

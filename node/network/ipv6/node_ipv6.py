@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from dray.cluster.port_reports import PortRefusal
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.ipv6.host import undo_changes
@@ -23,6 +24,11 @@ class NodeIpv6:
         self._port_claims = claims
         self._proxy = PortProxyClient(run_dir)
         self.router = ContainerRouter(run_dir)
+
+    @property
+    def port_refusals(self) -> dict[str, tuple[PortRefusal, ...]]:
+        """The ports on IPv6 addresses that the last `sync` could not bind, by service."""
+        return self._proxy.refusals
 
     def request_check(self) -> None:
         """Make the next `sync` check everything, not only what has changed."""

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from dray.cluster.port_reports import PortRefusal
 from dray.errors import Unavailable
 from dray.model import UNPUBLISHED
 from dray.node.dns.handover import kill_peer, short_socket_path
@@ -44,6 +45,7 @@ class PortProxyClient:
         self._path = run_dir / SOCKET_NAME
         self._sent: tuple[Mapping[PortClaim, str], bool] | None = None
         self.problems: tuple[str, ...] = ()
+        self.refusals: dict[str, tuple[PortRefusal, ...]] = {}  # of IPv6 addresses, by service
 
     def invalidate(self) -> None:
         """Make the next `sync` restart a proxy that has exited, and retry the ports that failed."""
@@ -58,7 +60,7 @@ class PortProxyClient:
         """
         if self._sent == (owners, keeps_others):
             return
-        self._sent = (owners, keeps_others)
+        self._sent, self.refusals = (owners, keeps_others), {}
         has_ipv6 = has_host_ipv6()
         claims = {  # sorted, so that an explicit "::" wins over an empty address
             (claim.protocol, normalize_host_ip(claim.host_ip or "::"), claim.port_number): claim
@@ -71,7 +73,11 @@ class PortProxyClient:
         except Unavailable as error:
             self.problems = (f"published ports do not answer on IPv6: {error}",)
             return
-        failed = ((claims[kind, host, port], reason) for kind, host, port, reason in failures)
+        failed = [(claims[kind, host, port], reason) for kind, host, port, reason in failures]
+        for claim, reason in failed:
+            if claim.host_ip:
+                refusal = PortRefusal(str(claim), f"port {claim} cannot be bound: {reason}")
+                self.refusals[owners[claim]] = (*self.refusals.get(owners[claim], ()), refusal)
         self.problems = tuple(
             f"{owners[claim]}{UNPUBLISHED}port {claim} cannot be bound: {reason}"
             if claim.host_ip

@@ -12,6 +12,7 @@ import errno
 import os
 import socket
 import threading
+from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
@@ -46,6 +47,7 @@ class PortClaims:
         # Without a socket while another program still has a port that was taken over, and for IPv6.
         self._sockets_and_owners: dict[PortClaim, tuple[socket.socket | None, str]] = {}
         self._lock = threading.RLock()
+        self._refused: deque[PortClaim] = deque(maxlen=CLAIMS_MAX)  # because they were in use
 
     def claim_port(self, claim: PortClaim, owner: str, *, takes_over: bool = False) -> str:
         """Claim a port for an owner; return why that failed, or an empty text.
@@ -67,6 +69,24 @@ class PortClaims:
             for claim, (bound_socket, owner) in list(self._sockets_and_owners.items()):
                 if bound_socket is None and ":" not in claim.host_ip:
                     self._bind_and_record(claim, owner, takes_over=True)
+
+    def take_refused(self) -> set[PortClaim]:
+        """Return the ports refused as in use since the last call; it does not block."""
+        return {self._refused.popleft() for _ in range(len(self._refused))}
+
+    def list_not_busy(self, claims: Iterable[PortClaim]) -> list[PortClaim]:
+        """Return those of some ports that no other program uses; none is claimed."""
+        return [claim for claim in claims if not self._is_used_by_another_program(claim)]
+
+    def _is_used_by_another_program(self, claim: PortClaim) -> bool:
+        with self._lock:
+            if any(_do_overlap(claim, own) for own in self._sockets_and_owners):
+                return False
+            try:
+                _bind_port(claim).close()
+            except OSError as error:
+                return error.errno == errno.EADDRINUSE
+            return False
 
     def get_owner(self, claim: PortClaim) -> str:
         """Return the owner of a claimed port; empty: it is not claimed."""
@@ -97,6 +117,7 @@ class PortClaims:
             if error.errno != errno.EADDRINUSE:
                 return f"port {claim} cannot be bound: {os.strerror(error.errno or 0)}"
             if not takes_over:
+                self._refused.append(claim)
                 return f"port {claim} is used by another program on the host"
         self._sockets_and_owners[claim] = (bound_socket, owner)
         return ""
@@ -128,6 +149,13 @@ class PortClaims:
                 if bound_socket is not None:
                     bound_socket.close()
             self._sockets_and_owners.clear()
+
+
+def _do_overlap(one: PortClaim, other: PortClaim) -> bool:
+    if (one.port_number, one.protocol) != (other.port_number, other.protocol):
+        return False
+    addresses = {one.host_ip or _WILDCARD_ADDRESS, other.host_ip or _WILDCARD_ADDRESS}
+    return len(addresses) == 1 or _WILDCARD_ADDRESS in addresses
 
 
 def _bind_port(claim: PortClaim) -> socket.socket:

@@ -20,7 +20,6 @@ from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
     TERMINAL_ATTEMPT_STATES,
-    UNPUBLISHED,
     AttemptReport,
     AttemptState,
     Health,
@@ -41,8 +40,10 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.api.core.canary import canary_message, canary_status, traffic_percent
+from dray.scheduler.api.core.dead_dependencies import describe_dead_dependency
 from dray.scheduler.api.core.drain_blockers import drain_blockers
 from dray.scheduler.api.core.interfaces import LeaderState
+from dray.scheduler.api.core.port_status import assess_ports
 from dray.scheduler.api.core.stuck_runs import describe_stuck_runs
 from dray.scheduler.api.core.task_warnings import (
     crash_warning,
@@ -456,28 +457,32 @@ class ClusterState:
         is_rolling &= self._desired_count(key, tasks) > 0  # without a slot it stands still
         converged_unix_s = self._converged_at_unix_s(key, tasks)
         is_watched = self.now_unix_s < converged_unix_s < NEVER_UNIX_S
-        unpublished, is_published = self._publish_failures(key)
         stuck = describe_stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
         blockers = drain_blockers(self.snapshot, self.leader_state, tasks)
         if is_rolling and not blockers:
             blockers = self._blocked_update_reasons(tasks)
         observed = self.leader_state.observed if self.leader_state else ObservedState()
         unrouted = describe_unconfirmed_routes(self.snapshot, observed, self.task_index, key)
-        others = (*blockers, *unpublished, *unrouted, *stuck)
+        ports = assess_ports(self.snapshot, observed, key, tasks, self.now_unix_s)
+        # A rollout may be rolled back until the leader has completed it.
+        is_converged = converged_unix_s <= self.now_unix_s and not is_rolling
+        is_converged &= ports.is_published and not unrouted
+        blocked = (
+            "" if is_converged else ports.blocked_reason or describe_dead_dependency(self, key)
+        )
+        others = (*blockers, *ports.problems, *unrouted, *stuck)
         problems = (*self._lost_node_notes(key, tasks), *self._problem_reasons(tasks), *others)
         return Service(
             record,
             _count_by_state((task.state, task.is_crash_looping, task.observed) for task in tasks),
             self._desired_count(key, tasks),
-            # A rollout may be rolled back until the leader has completed it.
-            converged_unix_s <= self.now_unix_s
-            and not is_rolling
-            and is_published
-            and not unrouted,
+            is_converged,
             rollout,
             (*problems, *self._certificate_problems(record))[:PROBLEMS_MAX],
             converged_unix_s if is_watched else 0.0,
-            0 if is_rolling else self._count_failed_slots(key, tasks),
+            0 if is_rolling else self.count_failed_slots(key, tasks),
+            blocked,
+            ports.lacking_count,
         )
 
     def _blocked_update_reasons(self, tasks: list[Task]) -> list[str]:
@@ -517,7 +522,7 @@ class ClusterState:
                 pulls[task.image] = max(pulls.get(task.image, pull), pull, key=_remaining_bytes)
         return [*_problem_reasons(others), *map(_describe_pull, pulls.values())]
 
-    def _count_failed_slots(self, key: ServiceKey, tasks: list[Task]) -> int:
+    def count_failed_slots(self, key: ServiceKey, tasks: list[Task]) -> int:
         """Return how many slots have failed and will not be restarted."""
         record = self.snapshot.services.get(key)
         if record is None or record.spec.mode.kind not in JOB_KINDS:
@@ -542,23 +547,6 @@ class ClusterState:
         return len(final_states) == len(reports) and any(
             end is not AttemptState.COMPLETED for end in final_states
         )
-
-    def _publish_failures(self, key: ServiceKey) -> tuple[list[str], bool]:
-        """Return the nodes that could not publish a service's ports, and whether any node could."""
-        marker = f"{key.project}/{key.service}{UNPUBLISHED}"
-        failures: list[str] = []
-        for node_id, observation in (
-            self.leader_state.observed.nodes.items() if self.leader_state else ()
-        ):
-            for fault in observation.faults:
-                _, mark, after = fault.message.partition(marker)
-                node = self.snapshot.nodes.get(node_id)
-                if mark and node is not None and observation.condition is NodeCondition.READY:
-                    failures.append(
-                        f"not published on node {node.name}: {after.partition('; ')[0]}"
-                    )
-        is_published = not failures or len(failures) < sum(1 for _ in self.ready_nodes())
-        return sorted(failures), is_published
 
     def _certificate_problems(self, record: ServiceRecord) -> list[str]:
         """Return why host names of a service have no certificate, or will soon have none."""

@@ -38,6 +38,7 @@ from dray.cluster.node_messages import (
     UsageReport,
     VolumeReport,
 )
+from dray.cluster.port_reports import PortReport, ServicePorts
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -157,6 +158,8 @@ class _NodeState:
     kept_volumes: KeptVolumeReport | None = None
     routes: Mapping[ServiceKey, LoadedRoutes] | None = None
     ingress_error: str = ""
+    service_ports: Mapping[ServiceKey, ServicePorts] | None = None
+    busy_ports: tuple[str, ...] = ()
     pulls: tuple[PullProgress, ...] = ()
     decode_error: str = ""
     lease_granted_at_s: float = 0.0
@@ -194,6 +197,8 @@ class _NodeState:
                 kept_volumes=self.kept_volumes,
                 routes=self.routes,
                 ingress_error=self.ingress_error,
+                service_ports=self.service_ports,
+                busy_ports=self.busy_ports,
                 unreadable_report_error=self.decode_error,
                 assignment_rejection=self.assignment_refusal,
                 singleton_lease_expiry_unix_s=self.lease_expires_unix_s,
@@ -268,8 +273,9 @@ class Observations:
         node.incarnation, node.info = hello.node.life, hello.node
         node.decode_error = ""
         node.goodbye = node.encryption = None
-        if node.kept_volumes is not None:  # it may have returned with an older release
-            node.kept_volumes = node.cached_observation = None
+        # It may have returned with an older release.
+        node.kept_volumes = node.service_ports = node.cached_observation = None
+        node.busy_ports = ()
         node.is_catching_up = bool(node.tasks)
         self._lease_requested_at_s.pop(hello.node.node_id, None)
         self._forget_reporter(hello.node.node_id)
@@ -451,6 +457,10 @@ class Observations:
             case IngressReport():
                 node.routes = {item.service: item for item in message.services}
                 node.ingress_error, node.cached_observation = message.error, None
+                return True
+            case PortReport():
+                node.service_ports = {item.service: item for item in message.services}
+                node.busy_ports = message.busy_ports
                 return True
             case KeptVolumeReport():
                 node.kept_volumes, node.cached_observation = message, None

@@ -104,6 +104,8 @@ def _check_services(state: ClusterState, sync: SyncRecord) -> tuple[list[str], l
         reason = f": {service.problems[0]}" if service.problems else ""
         if service.failed or has_failed_rollout_or_job(state.snapshot, key):
             failures.append(f"{synced.name} has failed{reason}")
+        elif service.blocked_reason:
+            failures.append(f"{synced.name} is blocked: {service.blocked_reason}")
         elif any(
             task.is_crash_looping and task.service_revision == record.revision
             for task in state.tasks_of(key)

@@ -190,8 +190,8 @@ def _a_port_of_a_program(cluster: Cluster, host: Host) -> None:
     assert program.stdout.readline() == b"listens\n"
     taken = Mistake(
         "a port that a program of the machine has",
-        ("up", "-f", "FILE", "--timeout", "2s"),
-        ExitCode.TIMED_OUT,
+        ("up", "-f", "FILE"),
+        ExitCode.REFUSED,
         (f"not published on node {host.name}: port {TAKEN_PORT}/tcp is used by another program",),
         f"name: stuck\nservices: {{web: {{{BUSY}, ports: ['{TAKEN_PORT}:80']}}}}\n",
         f"port {TAKEN_PORT}/tcp is used by another program",

@@ -35,6 +35,18 @@ def test_a_taken_port_is_refused(claims: PortClaims, taken: PortClaim) -> None:
     assert claims.claim_port(PortClaim("tcp", "127.0.0.2", taken.port_number), "shop/web") == ""
 
 
+def test_only_another_programs_port_is_busy(claims: PortClaims, taken: PortClaim) -> None:
+    """Not a free one, nor one that overlaps with a claim of dray. Probing claims nothing."""
+    own = PortClaim("tcp", HOST, free_port())
+    assert claims.claim_port(own, "shop/old") == ""
+    overlapping, free = PortClaim("tcp", "", own.port_number), PortClaim("udp", HOST, free_port())
+    assert claims.claim_port(overlapping, "shop/web")
+    assert claims.claim_port(taken, "shop/web")
+    assert (claims.take_refused(), claims.take_refused()) == ({taken, overlapping}, set())
+    assert claims.list_not_busy([taken, overlapping, free]) == [overlapping, free]
+    assert claims.get_owner(free) == ""
+
+
 @pytest.mark.parametrize(
     ("protocol", "kind"), [("tcp", socket.SOCK_STREAM), ("udp", socket.SOCK_DGRAM)],
     ids=["tcp", "udp"],

@@ -269,6 +269,18 @@ def test_what_is_wrong_beside_a_service_that_is_so_is_told() -> None:
     assert progress.problem_lines() == ["db: 1 starting of 1"]
 
 
+def test_a_blocked_service_ends_the_wait_and_its_cause_is_named_first() -> None:
+    """The dependency that has failed explains more than the service that waits for it."""
+    api = replace(a_service_view("api"), blocked_reason="it depends on db, which has failed")
+    assert _outcome(api, wanted={"api": 1}) is WaitOutcome.BLOCKED
+    progress = RolloutTracker({"api": 1, "db": 1})
+    db = replace(a_service_view("db", state=SlotState.FAILED), failed=1)
+    progress.apply_changes([ObjectChange(service=api), ObjectChange(service=db)])
+    assert progress.outcome() is WaitOutcome.FAILED
+    assert progress.unconverged_services() == ["db", "api"]
+    assert progress.problem_lines()[0] == f"api: {api.blocked_reason}"
+
+
 def test_an_update_is_told_by_what_is_updated() -> None:
     """All replicas run all the time; how many of the old ones are left is what matters."""
     service = a_service_view(revision=2, state=SlotState.RUNNING)

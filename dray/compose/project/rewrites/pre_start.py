@@ -93,7 +93,7 @@ def _build_job(
         task=TaskTemplate(
             _build_container(step, task.container),
             ResourceReservations(),
-            RestartPolicy(RestartCondition.ON_FAILURE),
+            RestartPolicy(RestartCondition.NONE),  # as in Compose, a failure ends the deployment
             networks=tuple(NetworkAttachment(network.network) for network in task.networks),
             network_mode=task.network_mode,
             network_mode_target=task.network_mode_target,

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from dray.cluster.node_messages import KeptVolumeReport, LoadedRoutes
+from dray.cluster.port_reports import ServicePorts
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -64,6 +65,8 @@ class NodeObservation:
         kept_volumes: The volumes that it protects from pruning; None: it has not reported them.
         routes: The routes that its proxy has loaded or rejected; None: it does not report them.
         ingress_error: Why its proxy rejects newer routes; empty: it rejects none.
+        service_ports: The ports in its table; None: it does not report them.
+        busy_ports: Ports that a service wants, and another program keeps holding.
     """
 
     condition: NodeCondition
@@ -91,6 +94,8 @@ class NodeObservation:
     kept_volumes: KeptVolumeReport | None = None
     routes: Mapping[ServiceKey, LoadedRoutes] | None = None
     ingress_error: str = ""
+    service_ports: Mapping[ServiceKey, ServicePorts] | None = None
+    busy_ports: tuple[str, ...] = ()
 
 
 class ImageNeed(NamedTuple):

@@ -25,8 +25,9 @@ from dray.model import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import AssignedTask, PlanningContext
 from dray.views import RolloutState
 
-__all__ = ["unmet_dependency_for_start", "unmet_dependency_for_update"]
+__all__ = ["WAIT_PREFIX", "unmet_dependency_for_start", "unmet_dependency_for_update"]
 
+WAIT_PREFIX = "waits for "
 _STARTED_STATES = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
 _FAILED_ROLLOUT_STATES = frozenset(
     {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
@@ -116,7 +117,7 @@ def _first_unmet_dependency(
             if not reason and not via:
                 reason = _describe_unmet_condition(context, key, dependency)
         if reason and (dependency.required or not _has_dependency_failed(context, key)):
-            return f"waits for {reason}" + (f" ({via} depends on it)" if via else "")
+            return f"{WAIT_PREFIX}{reason}" + (f" ({via} depends on it)" if via else "")
     return ""
 
 

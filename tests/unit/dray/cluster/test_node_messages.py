@@ -49,6 +49,7 @@ from dray.cluster.node_messages import (
     VolumeReport,
     Welcome,
 )
+from dray.cluster.port_reports import PortRefusal, PortReport, ServicePorts
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.errors import InvalidRequest
@@ -78,6 +79,10 @@ UPS: dict[str, Up] = {
     "volumes": VolumeReport(False, (NodeVolume("shop", "data", "shop_data"),), ("x",)),
     "kept_volumes": KeptVolumeReport((NodeVolume("shop", "data", "shop_data"),)),
     "ingress": IngressReport((LoadedRoutes(ServiceKey("shop", "web"), b"digest"),), "no"),
+    "ports": PortReport(
+        (ServicePorts(ServiceKey("shop", "web"), b"digest", (PortRefusal("80/tcp", "no"),)),),
+        ("80/tcp",),
+    ),
     "grant_request": GrantRequest(3, is_complete=True),
     "encryption": EncryptionReport(2, "no wg", "blocked"),
     "upgrade": UpgradeReport("0.1.0", UpgradeOrder("1", UpgradeStep.STAGE, "0.2.0"), True),

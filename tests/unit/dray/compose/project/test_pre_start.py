@@ -57,7 +57,7 @@ def test_they_have_what_the_service_has() -> None:
     assert (container.image, container.user, container.mounts) == (web.image, "5", web.mounts)
     assert container.environment == (EnvVar("A", "1"), EnvVar("B", "2"))
     assert (one.mode.kind, one.mode.replicas) == (ServiceModeKind.REPLICATED_JOB, 1)
-    assert one.task.restart.condition is RestartCondition.ON_FAILURE
+    assert one.task.restart.condition is RestartCondition.NONE
     assert (container.command, container.entrypoint) == (("migrate",), None)
     assert container.security == Security()
     container = two.task.container
