@@ -86,6 +86,7 @@ class IngressKeyStore:
                     drafts if attempt < WRITE_ATTEMPTS_MAX else (),
                     now_unix_s=self._clock.unix_s(),
                     events_max=snapshot.cluster.limits.events_max,
+                    projects=snapshot.projects,
                 )
                 puts = (Put(ingress_key(name), encode(record)), *events)
                 revisions = snapshot.mod_revisions

@@ -41,6 +41,7 @@ async def commit_with_events(
         drafts,
         now_unix_s=now_unix_s,
         events_max=snapshot.cluster.limits.events_max,
+        projects=snapshot.projects,
     )
     revisions, revision = snapshot.mod_revisions, None
     unchanged = (

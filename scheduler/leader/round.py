@@ -29,6 +29,7 @@ from dray.scheduler.api.core.events import (
     EventDraft,
     desired_state_events,
     event_puts,
+    limit_drafts,
 )
 from dray.scheduler.leader.dispatch import Dispatcher
 from dray.scheduler.leader.election.driver import LeaderTerm
@@ -537,12 +538,17 @@ class SchedulingLoop:
             drafts += fresh
             self._pending_reasons = {**self._pending_reasons_outside_scope(snapshot), **pending}
         self._previous_snapshot = snapshot
-        self._unstored_events = drafts[-EVENT_DRAFTS_MAX:]
+        limited, now_unix_s = limit_drafts(drafts), self._clock.unix_s()
+        self._unstored_events = [
+            replace(draft, unix_s=now_unix_s) if draft.unix_s is None else draft
+            for draft in limited
+        ]
         puts = event_puts(
             snapshot.events,
-            self._unstored_events,
-            now_unix_s=self._clock.unix_s(),
+            limited,
+            now_unix_s=now_unix_s,
             events_max=snapshot.cluster.limits.events_max,
+            projects=snapshot.projects,
         )
         for batch in operation_batches(puts):
             if (end := await self._commit_batch(planned, batch, outcome)) is not _CommitResult.DONE:

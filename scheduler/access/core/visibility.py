@@ -10,21 +10,12 @@ from dray.access.identity import parse_user_name
 from dray.images import full_name
 from dray.model import EventKind, ServiceRecord
 from dray.scheduler.access.core.permissions import may_see
+from dray.scheduler.api.core.events import project_of_event
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
 
 __all__ = ["TenantScope", "find_tenant_scope"]
 
-_PROJECT_EVENT_KINDS: Final = frozenset(
-    {
-        EventKind.PROJECT,
-        EventKind.SERVICE,
-        EventKind.TASK,
-        EventKind.ROLLOUT,
-        EventKind.JOB,
-        EventKind.VOLUME,
-    }
-)
 _CERTIFICATE_SUBJECT_PREFIX: Final = "certificate "
 # "shop/web" or "shop/web.2", but no part of a longer path.
 _SERVICE_NAME_PATTERN: Final = re.compile(r"(?<![\w./-])([\w-]++)/[\w-]++(?:\.[\w-]++)*+(?!/)")
@@ -44,8 +35,8 @@ class TenantScope:
 
     def has_event(self, kind: EventKind, subject: str) -> bool:
         """Return whether an event is about one of the tenant's projects or certificates."""
-        if kind in _PROJECT_EVENT_KINDS:
-            return self.has_project(subject.partition("/")[0])
+        if project := project_of_event(kind, subject):
+            return self.has_project(project)
         host = subject.removeprefix(_CERTIFICATE_SUBJECT_PREFIX)
         return host != subject and host in self.hosts
 

@@ -4,13 +4,16 @@ The ring has slots in the store with `EVENTS_PER_SLOT` events each, so that a ro
 events writes one key, and the total stays below the cluster's `events_max`. Only the leader writes
 it, in fenced transactions. It learns what users changed by comparing two snapshots
 (`desired_state_events`).
+
+Half of the ring is divided equally among the projects and the cluster itself. The newest events
+of each, up to that share, stay in their slots when the ring wraps around.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections import Counter, defaultdict, deque
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import groupby
 from typing import Final
 
 from dray.model import Availability, Event, EventKind, EventLevel, NodeRecord, StringMap
@@ -27,16 +30,32 @@ __all__ = [
     "desired_state_events",
     "event_puts",
     "events_newest_first",
+    "limit_drafts",
+    "project_of_event",
 ]
 
 EVENTS_PER_SLOT: Final = 20  # adding an event rewrites its slot, about 5 kB
 EVENT_DRAFTS_MAX: Final = 1_000  # per round; the rest are only counted
 _MESSAGE_CHARS_MAX: Final = 1_000  # characters of a message
+_PROJECT_EVENT_KINDS: Final = frozenset(
+    {
+        EventKind.PROJECT,
+        EventKind.SERVICE,
+        EventKind.TASK,
+        EventKind.ROLLOUT,
+        EventKind.JOB,
+        EventKind.VOLUME,
+    }
+)
 
 
 @dataclass(frozen=True, slots=True)
 class EventDraft:
-    """An event that has no number and time yet; the fields are those of `Event`."""
+    """An event that has no number yet; the fields are those of `Event`.
+
+    `unix_s` is set once a write was attempted. That may have succeeded without a response, and the
+    time tells the stored event from a later one with the same text.
+    """
 
     kind: EventKind
     level: EventLevel
@@ -45,6 +64,7 @@ class EventDraft:
     reason: str = ""
     fields: StringMap = ()
     by: str = ""
+    unix_s: float | None = None
 
 
 def event_puts(
@@ -53,29 +73,87 @@ def event_puts(
     *,
     now_unix_s: float,
     events_max: int,
+    projects: Container[str] = (),
 ) -> tuple[Put, ...]:
     """Return the writes that add events to the ring, overwriting the oldest.
+
+    The first key depends on the ring alone, so of two writes from the same state one conflicts.
 
     Args:
         events: The ring, by slot, as `Snapshot.events`.
         drafts: What to add, in order; beyond `EVENT_DRAFTS_MAX` they are only counted.
         now_unix_s: Their time.
         events_max: Events that are kept (`ClusterLimits.events_max`), >= 1.
+        projects: The existing projects; removed ones have no share.
     """
+    unstored = deque(limit_drafts(_drop_stored_drafts(events, drafts)))
+    if not unstored:
+        return ()
     slots = max(2, events_max // EVENTS_PER_SLOT)
-    first = 1 + max((event.sequence for batch in events.values() for event in batch), default=0)
-    added = [
-        _event_from_draft(first + offset, draft, now_unix_s)
-        for offset, draft in enumerate(_limit_drafts(drafts))
-    ]
-    puts = []
-    for position, group in groupby(added, key=lambda event: _batch_number(event.sequence)):
-        slot = position % slots
-        kept = [
-            stored for stored in events.get(slot, ()) if _batch_number(stored.sequence) == position
-        ]
-        puts.append(Put(event_key(slot), encode(EventBatch((*kept, *group)))))
-    return tuple(puts)
+    sequence, slot = max(
+        ((event.sequence, slot) for slot, batch in events.items() for event in batch),
+        default=(0, 0),
+    )
+    slot %= slots
+    batch = events.get(slot, ())
+    changed: dict[int, tuple[Event, ...]] = {}
+    reserved: set[int] = set()
+    recount_at = 0  # a sequence; counting the shares takes milliseconds
+    while unstored:
+        if len(batch) >= EVENTS_PER_SLOT:
+            if sequence >= recount_at:
+                reserved = _list_reserved_sequences({**events, **changed}, slots, projects)
+                recount_at = sequence + slots * EVENTS_PER_SLOT // 4
+            slot = (slot + 1) % slots
+            old = changed.get(slot) or events.get(slot, ())
+            batch = tuple(event for event in old if event.sequence in reserved)
+            continue
+        sequence += 1
+        changed[slot] = batch = (
+            *batch,
+            _event_from_draft(sequence, unstored.popleft(), now_unix_s),
+        )
+    return tuple(Put(event_key(slot), encode(EventBatch(kept))) for slot, kept in changed.items())
+
+
+def _list_reserved_sequences(
+    events: Mapping[int, tuple[Event, ...]], slots: int, projects: Container[str]
+) -> set[int]:
+    """Return the events within their owners' shares, which fill at most half of the ring."""
+    by_owner: defaultdict[str, list[int]] = defaultdict(list)
+    for event in events_newest_first(events):
+        owner = project_of_event(event.kind, event.subject)
+        if not owner or owner in projects:
+            by_owner[owner].append(event.sequence)
+    share = slots * EVENTS_PER_SLOT // 2 // max(1, len(by_owner))
+    return {sequence for sequences in by_owner.values() for sequence in sequences[:share]}
+
+
+def _drop_stored_drafts(
+    events: Mapping[int, tuple[Event, ...]], drafts: Sequence[EventDraft]
+) -> Sequence[EventDraft]:
+    """Drop the drafts that an earlier, unconfirmed write has stored."""
+    times = {draft.unix_s for draft in drafts} - {None}
+    if not times:
+        return drafts
+    stored: Counter[tuple[float | None, str, str]] = Counter(
+        (event.unix_s, event.subject, event.message)
+        for batch in events.values()
+        for event in batch
+        if event.unix_s in times
+    )
+    unstored = []
+    for draft in drafts:
+        identity = (draft.unix_s, draft.subject, draft.message[:_MESSAGE_CHARS_MAX])
+        stored[identity] -= 1
+        if stored[identity] < 0:
+            unstored.append(draft)
+    return unstored
+
+
+def project_of_event(kind: EventKind, subject: str) -> str:
+    """Return the project that an event is about; empty: it is about the cluster."""
+    return subject.partition("/")[0] if kind in _PROJECT_EVENT_KINDS else ""
 
 
 def events_newest_first(events: Mapping[int, tuple[Event, ...]]) -> list[Event]:
@@ -187,14 +265,10 @@ def _info_event(
     return EventDraft(kind, EventLevel.INFO, subject, message, reason, by=by)
 
 
-def _batch_number(sequence: int) -> int:
-    return (sequence - 1) // EVENTS_PER_SLOT
-
-
 def _event_from_draft(sequence: int, draft: EventDraft, now_unix_s: float) -> Event:
     return Event(
         sequence,
-        now_unix_s,
+        now_unix_s if draft.unix_s is None else draft.unix_s,
         draft.kind,
         draft.level,
         draft.subject,
@@ -205,7 +279,8 @@ def _event_from_draft(sequence: int, draft: EventDraft, now_unix_s: float) -> Ev
     )
 
 
-def _limit_drafts(drafts: Sequence[EventDraft]) -> Sequence[EventDraft]:
+def limit_drafts(drafts: Sequence[EventDraft]) -> Sequence[EventDraft]:
+    """Cut a flood to `EVENT_DRAFTS_MAX`, at the cost of the projects that have the most."""
     if len(drafts) <= EVENT_DRAFTS_MAX:
         return drafts
     more = len(drafts) - EVENT_DRAFTS_MAX + 1
@@ -216,4 +291,11 @@ def _limit_drafts(drafts: Sequence[EventDraft]) -> Sequence[EventDraft]:
         f"{more} more events of the same round were dropped",
         "events left out",
     )
-    return [*drafts[: EVENT_DRAFTS_MAX - 1], note]
+    counts: Counter[str] = Counter()
+    ranks = []
+    for position, draft in enumerate(drafts):
+        owner = project_of_event(draft.kind, draft.subject)
+        counts[owner] += 1
+        ranks.append((counts[owner], position))
+    kept = sorted(position for _, position in sorted(ranks)[: EVENT_DRAFTS_MAX - 1])
+    return [*(drafts[position] for position in kept), note]

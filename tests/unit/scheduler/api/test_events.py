@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from dataclasses import replace
 
 from dray.model import Availability, Event, EventKind, EventLevel
@@ -12,6 +13,7 @@ from dray.scheduler.api.core.events import (
     desired_state_events,
     event_puts,
     events_newest_first,
+    limit_drafts,
 )
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import parse_key
@@ -24,10 +26,15 @@ Ring = dict[int, tuple[Event, ...]]
 LIMIT = 100
 
 
-def add(ring: Ring, count: int, *, now: float = 5.0) -> int:
+def add(ring: Ring, count: int, *, now: float = 5.0, project: str = "a") -> int:
     """Add so many events; return how many keys were written."""
-    drafts = [EventDraft(EventKind.TASK, EventLevel.INFO, "a", f"{n}") for n in range(count)]
-    puts = event_puts(ring, drafts, now_unix_s=now, events_max=LIMIT)
+    drafts = [EventDraft(EventKind.TASK, EventLevel.INFO, project, f"{n}") for n in range(count)]
+    return store(ring, drafts, now)
+
+
+def store(ring: Ring, drafts: list[EventDraft], now: float = 5.0) -> int:
+    """Add events in a cluster with the projects a and b; return how many keys were written."""
+    puts = event_puts(ring, drafts, now_unix_s=now, events_max=LIMIT, projects=("a", "b"))
     for put in puts:
         key = parse_key(put.key)
         assert key is not None
@@ -65,6 +72,38 @@ def test_a_flood_is_cut_and_counted() -> None:
     last = decode_as(item, EventBatch).events[-1]
     assert last.sequence == EVENT_DRAFTS_MAX
     assert last.message.startswith("6 more")
+
+
+def test_a_noisy_project_leaves_the_others_their_share() -> None:
+    """So does it leave the cluster's own events; those of a removed project go."""
+    ring: Ring = {}
+    store(ring, [EventDraft(EventKind.NODE, EventLevel.INFO, "node n1", "down")])
+    add(ring, 40, project="b")
+    add(ring, 5, project="gone")
+    for count in (7, 300, 1, 20, 150):
+        add(ring, count)
+        events = events_newest_first(ring)
+        assert len({event.sequence for event in events}) == len(events) <= LIMIT
+    counts = Counter(event.subject for event in events)
+    assert (counts["node n1"], counts["b"], counts["gone"]) == (1, LIMIT // 2 // 3, 0)
+    assert next(event.message for event in events if event.subject == "b") == "39"
+    assert events[0].sequence == 524
+
+
+def test_a_flood_is_cut_where_it_comes_from() -> None:
+    """Another project's event of the same round stays, in its place."""
+    flood = [EventDraft(EventKind.TASK, EventLevel.INFO, "a/web", "b")] * EVENT_DRAFTS_MAX
+    other = EventDraft(EventKind.TASK, EventLevel.INFO, "b/web", "failed")
+    assert limit_drafts([*flood, other, *flood])[-2] == other
+
+
+def test_a_retry_adds_only_what_is_not_stored() -> None:
+    """Of three equal events two were stored. A new one with the same text counts again."""
+    ring: Ring = {}
+    draft = EventDraft(EventKind.TASK, EventLevel.INFO, "a", "failed")
+    store(ring, [draft] * 2, now=5.0)
+    store(ring, [*[replace(draft, unix_s=5.0)] * 3, draft], now=6.0)
+    assert [event.unix_s for event in events_newest_first(ring)] == [6.0, 5.0, 5.0, 5.0]
 
 
 def reasons(before: Snapshot, after: Snapshot) -> list[str]:

@@ -36,6 +36,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.names import RandomIds
+from dray.scheduler.api.core.events import events_newest_first
 from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.leader.round import DEBOUNCE_MAX_S, SchedulingLoop
 from dray.scheduler.metrics import Metrics
@@ -226,6 +227,31 @@ async def test_a_commit_that_fails_is_made_up_for(
         snapshot = await world.until(3)
         slots = [task.slot for each in snapshot.assignments.values() for task in each.tasks]
         assert len(slots) == len(set(slots)) == 3
+
+
+async def test_events_whose_commit_is_unanswered_are_stored_once(
+    executor: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Under load etcd applies a write, and its response comes too late."""
+    async with leading(executor) as world:
+        commit = world.store.commit
+
+        async def lose_response(txn: Txn) -> object:
+            if any(operation.key == keys.event_key(0) for operation in txn.operations):
+                monkeypatch.undo()
+                world.store.fail_next_commit(CommitFault.UNANSWERED)
+            return await commit(txn)
+
+        monkeypatch.setattr(world.store, "commit", lose_response)
+        snapshot = world.mirror.snapshot
+        while not snapshot.events:
+            snapshot = await world.mirror.wait_changed(snapshot.revision)
+        assert world.store.commit == commit, "the fault was injected"
+        await world.ask(1)
+        while not any(event.reason == "new slot" for event in events_newest_first(snapshot.events)):
+            snapshot = await world.mirror.wait_changed(snapshot.revision)
+        messages = [event.message for event in events_newest_first(snapshot.events)]
+        assert len(messages) == len(set(messages))
 
 
 async def test_what_waits_is_known_until_it_is_looked_at_again(
