@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 import dns.message
 import dns.rdatatype
 
+from dray.node.runtime.default_limits import read_default_pids_limit
 from tests.e2e.cluster import Cluster
 from tests.e2e.scene import ASK
 from tests.edits.files import ADDED_LABELS, VARIABLES, File, a_file, edited, text_of
@@ -81,7 +82,7 @@ _TOLD: Final[Mapping[str, tuple[Callable[[Json], Json], Callable[[Json], Json], 
     "mem_limit": (_below("HostConfig", "Memory"), _size, 0),
     "cpu_shares": (_below("HostConfig", "CpuShares"), _same, 0),
     "cpus": (_below("HostConfig", "NanoCpus"), lambda cpus: int(cpus * 10**9), 0),
-    "pids_limit": (_below("HostConfig", "PidsLimit"), _same, None),
+    "pids_limit": (_below("HostConfig", "PidsLimit"), _same, read_default_pids_limit()),
     "oom_score_adj": (_below("HostConfig", "OomScoreAdj"), _same, 0),
     "pid": (_below("HostConfig", "PidMode"), _same, ""),
 }

@@ -37,6 +37,7 @@ from dray.errors import (
 from dray.model import Health, Healthcheck, ImageOptions, StringMap
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
+from dray.node.runtime.default_limits import read_default_pids_limit
 from dray.node.runtime.docker.client import (
     CONCURRENT_CALLS_MAX,
     EngineApiError,
@@ -235,7 +236,10 @@ class DockerRuntime:
         request = await self._log_defaults.apply(request, self._acquire_start_slot)
         api, limits = await self._client.get_api_version(), request.spec.limits
         cpus = await self._get_cpu_count() if limits.cpu_millis is not None else 0
-        prepared = build_create_body(request, api=api, image_entrypoint=entrypoint, cpus=cpus)
+        pids = await asyncio.to_thread(read_default_pids_limit)
+        prepared = build_create_body(
+            request, api=api, image_entrypoint=entrypoint, cpus=cpus, default_pids=pids
+        )
         if isinstance(prepared, Refused):
             return prepared
         query = {

@@ -362,8 +362,7 @@ def find_dropped_settings(warnings: Iterable[str], limits: ResourceLimits) -> tu
 
     Args:
         warnings: The warnings in the engine's response to the create call.
-        limits: The requested limits. Without one for swap the engine sets a default, whose loss
-            does not matter.
+        limits: The requested limits. Swap and processes have defaults, whose loss is not reported.
     """
     keys = [
         key
@@ -373,6 +372,8 @@ def find_dropped_settings(warnings: Iterable[str], limits: ResourceLimits) -> tu
     ]
     if limits.memory_swap_bytes is None:
         keys = [key for key in keys if key != "memswap_limit"]
+    if limits.pids is None:
+        keys = [key for key in keys if key != "pids_limit"]
     return tuple(dict.fromkeys(keys))
 
 

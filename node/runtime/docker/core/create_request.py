@@ -104,6 +104,7 @@ def build_create_body(
     api: ApiVersion = API_VERSION_MIN,
     image_entrypoint: Sequence[str] = (),
     cpus: int = 0,
+    default_pids: int = 0,
 ) -> CreateBody | Refused:
     """Return the body of the create call, or why this engine does not support the request.
 
@@ -112,6 +113,7 @@ def build_create_body(
         api: Version of the Engine API, >= `API_VERSION_MIN`.
         image_entrypoint: The image's own; needed only if `needs_image_entrypoint(request.spec)`.
         cpus: CPUs of the host; 0: not known.
+        default_pids: Limit of processes for a container that sets none; 0: none.
     """
     unsupported = tuple(list_unsupported_settings(request, api))
     if unsupported:
@@ -121,6 +123,8 @@ def build_create_body(
     host = _build_host_config(request, api)
     if cpus and spec.limits.cpu_millis is not None and spec.limits.cpu_millis > cpus * 1_000:
         del host["NanoCpus"]  # more than all CPUs: no limit, and the engine would refuse it
+    if default_pids and not spec.limits.pids:
+        host["PidsLimit"] = default_pids
     _add_network(body, host, request.network, api)
     if request.volumes_from:
         host["VolumesFrom"] = [request.volumes_from]

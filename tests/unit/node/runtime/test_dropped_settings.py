@@ -37,7 +37,7 @@ WARNINGS = (
 @pytest.mark.parametrize(("warning", "key"), WARNINGS)
 def test_a_dropped_setting_has_its_name(warning: str, key: str) -> None:
     """Each sentence is about one key."""
-    limits = ResourceLimits(memory_bytes=2**30, memory_swap_bytes=2**31)
+    limits = ResourceLimits(memory_bytes=2**30, memory_swap_bytes=2**31, pids=9)
     assert find_dropped_settings([warning], limits) == (key,)
 
 
@@ -45,6 +45,7 @@ def test_a_dropped_setting_has_its_name(warning: str, key: str) -> None:
     "warning",
     [
         WARNINGS[1][0],
+        f"{NO}PIDs limit capabilities{OR}PIDs limit discarded.",
         "IPv4 forwarding is disabled. Networking will not work.",
         "OOM killer is disabled for the container, but no memory limit is set, this can result in "
         "the system running out of resources.",
