@@ -34,6 +34,7 @@ from dray.scheduler.ingress.core.routes import (
     RequiredCertificate,
     acme_issuer,
     acme_settings,
+    order_by_project_turns,
     required_certificates,
 )
 from dray.scheduler.ingress.core.status import certificate_statuses
@@ -137,7 +138,7 @@ class CertificateIssuer:
                 await sleep_in_step(self._deps.clock, POLL_INTERVAL_S)
 
     def _due_certificates(self, snapshot: Snapshot) -> list[RequiredCertificate]:
-        """Return the certificates to get now, the most overdue first.
+        """Return the certificates to get now: projects take turns, the most overdue first.
 
         ACME orders have a limit of their own, so that a slow CA delays no other certificate.
         """
@@ -150,7 +151,8 @@ class CertificateIssuer:
         }
         counts = Counter(is_acme_issuer(request.issuer) for request in self._in_progress.values())
         chosen = []
-        for request in sorted(due, key=lambda request: due[request]):
+        by_time = sorted(due, key=lambda request: due[request])
+        for request in order_by_project_turns(snapshot, by_time, self._in_progress) if due else ():
             is_acme = is_acme_issuer(request.issuer)
             if counts[is_acme] < CONCURRENT_ATTEMPTS_MAX:
                 counts[is_acme] += 1

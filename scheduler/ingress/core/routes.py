@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import chain
@@ -34,6 +35,7 @@ __all__ = [
     "digest_service_routes",
     "ingress_targets",
     "list_own_certificates",
+    "order_by_project_turns",
     "required_certificates",
     "route_statuses",
     "select_served_keys",
@@ -157,6 +159,21 @@ def required_certificates(snapshot: Snapshot) -> dict[str, RequiredCertificate]:
                     host, acme_issuer(acme) if is_public(host) else LOCAL_ISSUER
                 )
     return by_host
+
+
+def order_by_project_turns(
+    snapshot: Snapshot, due: Iterable[RequiredCertificate], ongoing_hosts: Iterable[str]
+) -> list[RequiredCertificate]:
+    """Reorder certificates so that projects take turns; an ongoing attempt counts as a turn."""
+    routes = _iter_service_routes(snapshot)
+    owners = {host: key.project for key, route in routes for host in route.hosts}
+    turns = Counter(owners.get(host) for host in ongoing_hosts)
+    ranked = []
+    for certificate in due:
+        owner = owners.get(certificate.host)
+        turns[owner] += 1
+        ranked.append((turns[owner], certificate))
+    return [certificate for _, certificate in sorted(ranked, key=lambda pair: pair[0])]
 
 
 def route_statuses(snapshot: Snapshot) -> tuple[RouteStatus, ...]:

@@ -268,7 +268,7 @@ def test_what_was_given_up_does_not_come_back(cluster, owned, wanted):
     [
         (route(), route("/login")),
         (route(), route("/login", scheme=HTTP)),
-        (route("/login"), route("/LOGIN")),
+        (route("/login"), route("/LOGIN/x")),
         (route("/login"), route()),
         (route(), route(host="*.example.test")),
         (route(host="*.example.test"), route()),
@@ -310,7 +310,10 @@ def test_other_spellings_and_placeholders_are_invalid(cluster, wanted):
 @pytest.mark.parametrize(
     "wanted",
     [
-        *(route(path) for path in ("/x", "/APPS", "/apps/Admin/x", "/apps/%61dmin", "/apps/../x")),
+        *(
+            route(path)
+            for path in ("/x", "/APPS/ADMIN/y", "/apps/Admin/x", "/apps/%61dmin/x", "/apps/../x")
+        ),
         route("/apps/crm/x"),
         route("/apps/deep", scheme=HTTP),
         route("/apps/shop", certificate="pem"),
