@@ -58,8 +58,10 @@ from dray.scheduler.api.context import (
 from dray.scheduler.api.core.etcd_servers import etcd_disk_full_message
 from dray.scheduler.api.core.interfaces import LeaderInfo
 from dray.scheduler.api.response_filter import filter_errors, filter_response
+from dray.scheduler.nodes.relays import RELAY_TENANT
 from dray.scheduler.nodes.roles import scheduler_hosts
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import Role
 
 __all__ = [
     "FORWARD_TIMEOUT_S",
@@ -269,6 +271,8 @@ class RpcMiddleware:
                     identify = partial(self._identify_forwarded, opener, request, context, line)
                 else:
                     opener, identify = caller, partial(self._authenticate, request, context, line)
+                if opener.user and opener.user.role is Role.TENANT:
+                    RELAY_TENANT.set(opener.user.name)
                 rechecks.append(partial(self._reauthorize, opener, identify, method, request, line))
             with filter_errors(caller, lambda: environment.mirror.snapshot):
                 yield line

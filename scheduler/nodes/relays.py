@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable
+from contextvars import ContextVar
 from dataclasses import replace
 from typing import Any, Final
 
@@ -36,10 +37,15 @@ from dray.views import (
     UsageHistory,
 )
 
-__all__ = ["RELAYS_MAX", "RELAY_OPEN_TIMEOUT_S", "NodeRelay", "NodeRelayBroker"]
+__all__ = ["RELAYS_MAX", "RELAY_OPEN_TIMEOUT_S", "RELAY_TENANT", "NodeRelay", "NodeRelayBroker"]
 
 RELAYS_MAX: Final = 512  # open at once on this scheduler
 RELAY_OPEN_TIMEOUT_S: Final = 5.0
+# Half of the scheduler's and of a node's; backups and replication need relays too.
+TENANT_RELAYS_MAX: Final = 256
+TENANT_RELAYS_PER_NODE_MAX: Final = 32
+RELAY_TENANT: Final[ContextVar[str]] = ContextVar("relay tenant", default="")
+"""The tenant whose streaming call is being served; empty: none."""
 
 
 class NodeRelay:
@@ -49,6 +55,7 @@ class NodeRelay:
         """Make a relay that the node has not opened yet."""
         self.node_id = node_id
         self.node_name = node_name
+        self.tenant = RELAY_TENANT.get()
         self.copied_bytes = 0
         self._grpc_context: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         self._closed = asyncio.Event()
@@ -167,6 +174,7 @@ class NodeRelayBroker:
                 hint="close some of them",
             )
         relay = NodeRelay(node_id, streams.node_name_of(node_id))
+        self._check_tenant_share(relay)
         relay_id = self._random_bits(ID_BYTES * 8).to_bytes(ID_BYTES, "big")
         self._active_relays.add(relay)
         self._pending_by_id[relay_id] = relay
@@ -178,6 +186,21 @@ class NodeRelayBroker:
             self._pending_by_id.pop(relay_id, None)
             self._active_relays.discard(relay)
             relay.close()
+
+    def _check_tenant_share(self, relay: NodeRelay) -> None:
+        if not relay.tenant:
+            return
+        nodes = [other.node_id for other in self._active_relays if other.tenant == relay.tenant]
+        for count, limit, place in (
+            (nodes.count(relay.node_id), TENANT_RELAYS_PER_NODE_MAX, f"on {relay.node_name}"),
+            (len(nodes), TENANT_RELAYS_MAX, "in the cluster"),
+        ):
+            if count >= limit:
+                raise ResourceExhausted(
+                    f"the tenant {relay.tenant} already has {limit} logs, commands and copies "
+                    f"open {place}",
+                    hint="close some of them",
+                )
 
     def claim(self, hello: node_pb2.RelayHello) -> NodeRelay:
         """Return the relay that a node opens; this succeeds once.
