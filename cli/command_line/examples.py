@@ -253,7 +253,10 @@ EXAMPLES: Final[Mapping[str, Mapping[str, str]]] = {
     "user add": {
         "dray user add eve --role deployer --project 'shop*'": "let eve deploy matching projects"
     },
-    "user set": {"dray user set eve --cpus 8 --memory 16g": "give eve a quota"},
+    "user set": {
+        "dray user set eve --cpus 8 --memory 16g": "give eve a quota",
+        "dray user set ann --max-limit memory=4g": "cap each container of the tenant ann",
+    },
     "user ls": {"dray user ls": "list users with their roles and quotas"},
     "user rm": {"dray user rm eve": "revoke eve's access"},
     "authority show": {"dray authority show": "see who still depends on an old CA"},

@@ -17,6 +17,7 @@ from dray.errors import InvalidRequest
 if TYPE_CHECKING:
     from dray.cli.access.tokens import CreatedToken
     from dray.client import Client
+    from dray.model import ContainerLimits
     from dray.views import Quota, User
 
 __all__ = ["add_arguments", "run"]
@@ -78,6 +79,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             help="let a tenant use one thing that reaches the node, for example "
             "cap_add=NET_ADMIN, host_path=/srv/media:ro or device=/dev/dri; repeat for more",
         )
+        _add_limit_flags(action)
     change.add_argument(
         "--disallow",
         action="append",
@@ -88,6 +90,34 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_format_flag(actions.add_parser("ls", help="list the users; only admins see others"))
     remove = actions.add_parser("rm", help="remove users; they lose access at once")
     remove.add_argument("names", nargs="+", metavar="NAME")
+
+
+def _add_limit_flags(parser: argparse.ArgumentParser) -> None:
+    for flag, text in (
+        (
+            "--default-limit",
+            "limit for a tenant's containers that set none: cpus=1, memory=512m or pids=1000; "
+            f"repeat for more; NAME={_NO_LIMIT_WORD} removes it",
+        ),
+        ("--max-limit", "highest limit that a tenant can set for a container, in the same form"),
+    ):
+        parser.add_argument(
+            flag, type=_parse_limit, action="append", metavar="NAME=AMOUNT", help=text
+        )
+
+
+def _parse_limit(text: str) -> tuple[str, int | None]:
+    """Return a field of `ContainerLimits` and its amount; None removes the limit."""
+    match text.partition("="):
+        case ("cpus", "=", value):
+            field, amount = "cpu_millis", _parse_cpu_quota(value)
+        case ("memory", "=", value):
+            field, amount = "memory_bytes", _parse_memory_quota(value)
+        case ("pids", "=", value):
+            field, amount = "pids", _parse_count(value, "processes")
+        case _:
+            raise argparse.ArgumentTypeError(f"{text[:40]!r} is not cpus=N, memory=SIZE or pids=N")
+    return field, None if amount == _NO_LIMIT else amount
 
 
 def _parse_cpu_quota(text: str) -> int:
@@ -103,8 +133,12 @@ def _parse_memory_quota(text: str) -> int:
 
 
 def _parse_replica_quota(text: str) -> int:
+    return _parse_count(text, "replicas")
+
+
+def _parse_count(text: str, noun: str) -> int:
     if text != _NO_LIMIT_WORD and not (text.isascii() and text.isdecimal() and len(text) <= 9):
-        raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a number of replicas")
+        raise argparse.ArgumentTypeError(f"{text[:40]!r} is not a number of {noun}")
     return _parse_quota_amount(text, int)
 
 
@@ -138,6 +172,8 @@ def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
         projects,
         quota=_updated_quota(args, None),
         allowed=_merge_allowances((), args.allow, None),
+        default_limits=_merge_limits(None, args.default_limit),
+        max_limits=_merge_limits(None, args.max_limit),
     )
 
     async def add(client: Client) -> tuple[CreatedToken, User]:
@@ -170,10 +206,11 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.views import Role
 
     flags = (args.role, args.projects, args.allow, args.disallow, _updated_quota(args, None))
-    if all(value is None for value in flags):
+    if all(value is None for value in (*flags, args.default_limit, args.max_limit)):
         raise UsageError(
             "nothing to change",
-            hint="--role, --project, --allow, --disallow, --cpus, --memory or --replicas",
+            hint="--role, --project, --allow, --disallow, --cpus, --memory, --replicas, "
+            "--default-limit or --max-limit",
         )
 
     async def change(client: Client) -> User:
@@ -192,13 +229,21 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
             current.allowed if role is current.role else (), args.allow, args.disallow
         )
         wanted = dataclasses.replace(
-            current, role=role, projects=projects, quota=quota, allowed=allowed
+            current,
+            role=role,
+            projects=projects,
+            quota=quota,
+            allowed=allowed,
+            default_limits=_merge_limits(current.default_limits, args.default_limit),
+            max_limits=_merge_limits(current.max_limits, args.max_limit),
         )
         return (await client.set_user(wanted)).user or wanted
 
     user = call_cluster(context, change)
     print(_describe_user(user), file=context.out)
     _warn_if_still_allowed(user, args.disallow or [], context)
+    if args.default_limit or args.max_limit:
+        context.warn("a deployed service keeps its limits until it is changed or restarted")
     return ExitCode.CONVERGED
 
 
@@ -228,6 +273,17 @@ def _merge_allowances(
     withdrawn = set(map(normalize_item, removed or ()))
     items = sorted({*current, *(added or ())})
     return tuple(item for item in items if normalize_item(item) not in withdrawn)
+
+
+def _merge_limits(
+    current: ContainerLimits | None, changes: list[tuple[str, int | None]] | None
+) -> ContainerLimits | None:
+    """Return the limits to send; None leaves a tenant's as they are."""
+    import dataclasses
+
+    from dray.model import ContainerLimits
+
+    return dataclasses.replace(current or ContainerLimits(), **dict(changes)) if changes else None
 
 
 def _describe_user(user: User) -> str:

@@ -41,7 +41,8 @@ def describe_permissions(user: User) -> str:
         case Role.TENANT:
             projects = ", ".join(user.projects) or "(none)"
             allowed = f", and use {', '.join(user.allowed)}" if user.allowed else ""
-            return f"see and change only the projects {projects}{within}{allowed}"
+            bounds = "".join(f"; {text}" for text in _format_container_limits(user))
+            return f"see and change only the projects {projects}{within}{allowed}{bounds}"
         case Role.VIEWER:
             return "look at the cluster and its projects"
 
@@ -56,6 +57,25 @@ def _format_quota_limits(quota: Quota | None) -> list[str]:
         (quota.replicas, lambda amount: pluralize(amount, "replica")),
     )
     return [text(amount) for amount, text in texts if amount is not None]
+
+
+def _format_container_limits(user: User) -> list[str]:
+    """Return a tenant's default and maximum limits, in the form of their flags."""
+    texts = []
+    for kind, limits in (("default", user.default_limits), ("maximum", user.max_limits)):
+        if limits is not None:
+            amounts = (
+                limits.cpu_millis and f"cpus={format_cpus(limits.cpu_millis)}",
+                limits.memory_bytes and f"memory={format_bytes(limits.memory_bytes)}",
+                limits.pids and f"pids={limits.pids}",
+            )
+            texts.append(f"{kind} limits {' '.join(text for text in amounts if text)}")
+    return texts
+
+
+def _limits_to_json(user: User) -> dict[str, object]:
+    both = {"default_limits": user.default_limits, "max_limits": user.max_limits}
+    return {key: limits and dataclasses.asdict(limits) for key, limits in both.items()}
 
 
 def token_to_json(token: JoinToken) -> dict[str, object]:
@@ -125,7 +145,7 @@ class UsersView:
                     user.name,
                     enum_name(user.role),
                     ", ".join(user.projects),
-                    ", ".join(_format_quota_limits(user.quota)),
+                    ", ".join((*_format_quota_limits(user.quota), *_format_container_limits(user))),
                     format_age(user.created_unix_s, self.now_s),
                     *[", ".join(user.allowed)] * has_allowances,
                 )
@@ -142,6 +162,7 @@ class UsersView:
                 "projects": list(user.projects),
                 "quota": _quota_to_json(user.quota),
                 "allowed": list(user.allowed),
+                **_limits_to_json(user),
                 "created": format_timestamp(user.created_unix_s),
             }
             for user in self.users
@@ -178,6 +199,7 @@ class WhoamiView:
             "projects": list(self.user.projects),
             "quota": _quota_to_json(self.user.quota),
             "allowed": list(self.user.allowed),
+            **_limits_to_json(self.user),
             "cluster": self.cluster_id,
             "context": self.context,
             "certificate_ends": format_timestamp(self.cert_expires_unix_s),

@@ -6,6 +6,7 @@ from typing import Final
 
 __all__ = [
     "API_PORT",
+    "DAEMON_PORTS",
     "GOSSIP_PORT",
     "LEASE_PORT",
     "METRICS_ENDPOINT_PORT",
@@ -32,3 +33,14 @@ WIREGUARD_PORTS: Final = (7409, 7410)
 """UDP ports of encrypted overlay traffic, for even and odd key numbers."""
 PATH_PROBE_PORTS: Final = (7411, 7412)
 """UDP ports of the daemon's probes of paths behind NAT; on the wire they use WireGuard's."""
+DAEMON_PORTS: Final = (
+    API_PORT,
+    GOSSIP_PORT,
+    TUNNEL_PORT,
+    STORE_PORT,
+    PEER_PORT,
+    LEASE_PORT,
+    *WIREGUARD_PORTS,
+    *PATH_PROBE_PORTS,
+)
+"""All ports of a host that dray may listen on."""

@@ -99,6 +99,7 @@ from .project import keeps_data as keeps_data
 from .resources import GPU_MILLIS_WHOLE as GPU_MILLIS_WHOLE
 from .resources import BlkioDeviceRate as BlkioDeviceRate
 from .resources import BlkioLimits as BlkioLimits
+from .resources import ContainerLimits as ContainerLimits
 from .resources import DeviceMapping as DeviceMapping
 from .resources import DeviceRequest as DeviceRequest
 from .resources import GenericResource as GenericResource

@@ -15,6 +15,7 @@ __all__ = [
     "GPU_MILLIS_WHOLE",
     "BlkioDeviceRate",
     "BlkioLimits",
+    "ContainerLimits",
     "DeviceMapping",
     "DeviceRequest",
     "GenericResource",
@@ -175,6 +176,21 @@ class DeviceMapping:
 
 
 @dataclass(frozen=True, slots=True)
+class ContainerLimits:
+    """Default or maximum limits for each container of a tenant; None: not set.
+
+    Attributes:
+        cpu_millis: Thousandths of a CPU.
+        memory_bytes: Memory.
+        pids: Processes and threads.
+    """
+
+    cpu_millis: int | None = None
+    memory_bytes: int | None = None
+    pids: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ResourceLimits:
     """The resource limits of one container.
 
@@ -185,7 +201,7 @@ class ResourceLimits:
     Attributes:
         cpu_millis: Thousandths of a CPU.
         memory_bytes: Memory; more gets the container killed (OOM).
-        pids: Processes; -1 is unlimited.
+        pids: Processes; -1 is unlimited; None: the node's default.
         memory_swap_bytes: Memory and swap together; -1 is unlimited swap.
         memory_swappiness: 0 to 100.
         cpu_shares: Relative weight.

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from dray.model.extensions import UnhealthyAction
 from dray.model.ports import PublishedPort
 from dray.model.project import NetworkSpec, VolumeSpec
+from dray.model.resources import ContainerLimits
 from dray.model.service import Dependency, TaskTemplate
 from dray.model.task import Epoch, ServiceKey, ServiceRevision, SlotKey, StoreRevision
 from dray.model.values import StringMap
@@ -62,10 +63,13 @@ class Confinement:
         is_by_tenant: A tenant chose its task spec.
         has_project_image: Its image must be one that the project has uploaded, or pulled with its
             own credentials.
+        default_limits: For the limits that its task spec leaves open. They are no part of that
+            spec, so a change of them replaces no task.
     """
 
     is_by_tenant: bool = False
     has_project_image: bool = False
+    default_limits: ContainerLimits | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 
+from dray.model import ContainerLimits
 from dray.names import NodeId
 from dray.views.header import NO_HEADER, ResponseHeader
 
@@ -229,6 +230,10 @@ class User:
             `Client.set_user` what the user has, if `Role.keeps_quota_of`. `Quota()` removes it.
         renewals: The latest renewal of each login; `Client.set_user` ignores it.
         allowed: What a tenant may use beyond the default policy, such as "cap_add=NET_ADMIN".
+        default_limits: For containers in a tenant's projects that set no limit. None: none; in
+            `Client.set_user` what the tenant has. `ContainerLimits()` removes them.
+        max_limits: The highest limits that a tenant may set; also the defaults, where those are not
+            set. None: as for `default_limits`.
     """
 
     name: str
@@ -240,6 +245,8 @@ class User:
     quota: Quota | None = None
     renewals: tuple[LoginRenewal, ...] = ()
     allowed: tuple[str, ...] = ()
+    default_limits: ContainerLimits | None = None
+    max_limits: ContainerLimits | None = None
 
 
 @dataclass(frozen=True, slots=True)

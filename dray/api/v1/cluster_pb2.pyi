@@ -7621,6 +7621,8 @@ class User(_message.Message):
     QUOTA_FIELD_NUMBER: _builtins.int
     RENEWALS_FIELD_NUMBER: _builtins.int
     ALLOWED_FIELD_NUMBER: _builtins.int
+    DEFAULT_LIMITS_FIELD_NUMBER: _builtins.int
+    MAX_LIMITS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Lower-case letters, digits, '.', '_', '-' and '@'; at most 63."""
     role: Global___Role.ValueType
@@ -7650,6 +7652,16 @@ class User(_message.Message):
     def allowed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What a tenant may use beyond the default policy, such as "cap_add=NET_ADMIN". At most 100."""
 
+    @_builtins.property
+    def default_limits(self) -> _state_pb2.ContainerLimits:
+        """For containers in a tenant's projects that set no limit. Absent: none; in `SetUserRequest`
+        what the tenant has. An empty one takes them away.
+        """
+
+    @_builtins.property
+    def max_limits(self) -> _state_pb2.ContainerLimits:
+        """The highest limits that a tenant may set, and the defaults of the defaults. Absent: as above."""
+
     def __init__(
         self,
         *,
@@ -7662,10 +7674,12 @@ class User(_message.Message):
         quota: Global___Quota | None = ...,
         renewals: _abc.Iterable[Global___LoginRenewal] | None = ...,
         allowed: _abc.Iterable[_builtins.str] | None = ...,
+        default_limits: _state_pb2.ContainerLimits | None = ...,
+        max_limits: _state_pb2.ContainerLimits | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["quota", b"quota"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["default_limits", b"default_limits", "max_limits", b"max_limits", "quota", b"quota"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "certified_unix_s", b"certified_unix_s", "created_unix_s", b"created_unix_s", "name", b"name", "projects", b"projects", "quota", b"quota", "renewals", b"renewals", "role", b"role", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allowed", b"allowed", "certified_unix_s", b"certified_unix_s", "created_unix_s", b"created_unix_s", "default_limits", b"default_limits", "max_limits", b"max_limits", "name", b"name", "projects", b"projects", "quota", b"quota", "renewals", b"renewals", "role", b"role", "valid_from_unix_s", b"valid_from_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -912,23 +912,70 @@ class Confinement(_message.Message):
 
     IS_BY_TENANT_FIELD_NUMBER: _builtins.int
     HAS_PROJECT_IMAGE_FIELD_NUMBER: _builtins.int
+    DEFAULT_LIMITS_FIELD_NUMBER: _builtins.int
     is_by_tenant: _builtins.bool
     """A tenant chose its task spec."""
     has_project_image: _builtins.bool
     """Its image must be one that the project has uploaded, or pulled with its own credentials."""
+    @_builtins.property
+    def default_limits(self) -> Global___ContainerLimits:
+        """For the limits that its task spec leaves open. Absent: there are none."""
+
     def __init__(
         self,
         *,
         is_by_tenant: _builtins.bool = ...,
         has_project_image: _builtins.bool = ...,
+        default_limits: Global___ContainerLimits | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["default_limits", b"default_limits"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_project_image", b"has_project_image", "is_by_tenant", b"is_by_tenant"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["default_limits", b"default_limits", "has_project_image", b"has_project_image", "is_by_tenant", b"is_by_tenant"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Confinement: _TypeAlias = Confinement  # noqa: Y015
+
+@_typing.final
+class ContainerLimits(_message.Message):
+    """Default or maximum limits for each container of a tenant. Absent: not set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CPU_MILLIS_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    PIDS_FIELD_NUMBER: _builtins.int
+    cpu_millis: _builtins.int
+    """Thousandths of a CPU."""
+    memory_bytes: _builtins.int
+    """Memory."""
+    pids: _builtins.int
+    """Processes and threads."""
+    def __init__(
+        self,
+        *,
+        cpu_millis: _builtins.int | None = ...,
+        memory_bytes: _builtins.int | None = ...,
+        pids: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_cpu_millis", b"_cpu_millis", "_memory_bytes", b"_memory_bytes", "_pids", b"_pids", "cpu_millis", b"cpu_millis", "memory_bytes", b"memory_bytes", "pids", b"pids"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_cpu_millis", b"_cpu_millis", "_memory_bytes", b"_memory_bytes", "_pids", b"_pids", "cpu_millis", b"cpu_millis", "memory_bytes", b"memory_bytes", "pids", b"pids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__cpu_millis: _TypeAlias = _typing.Literal["cpu_millis"]  # noqa: Y015
+    _WhichOneofArgType__cpu_millis: _TypeAlias = _typing.Literal["_cpu_millis", b"_cpu_millis"]  # noqa: Y015
+    _WhichOneofReturnType__memory_bytes: _TypeAlias = _typing.Literal["memory_bytes"]  # noqa: Y015
+    _WhichOneofArgType__memory_bytes: _TypeAlias = _typing.Literal["_memory_bytes", b"_memory_bytes"]  # noqa: Y015
+    _WhichOneofReturnType__pids: _TypeAlias = _typing.Literal["pids"]  # noqa: Y015
+    _WhichOneofArgType__pids: _TypeAlias = _typing.Literal["_pids", b"_pids"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__cpu_millis) -> _WhichOneofReturnType__cpu_millis | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__memory_bytes) -> _WhichOneofReturnType__memory_bytes | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__pids) -> _WhichOneofReturnType__pids | None: ...
+
+Global___ContainerLimits: _TypeAlias = ContainerLimits  # noqa: Y015
 
 @_typing.final
 class Assignment(_message.Message):

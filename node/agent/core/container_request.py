@@ -20,6 +20,7 @@ from dray.model import (
     Mount,
     NetworkMode,
     ProjectParts,
+    ResourceLimits,
     ServiceKey,
     ServiceRevision,
     SlotKey,
@@ -55,6 +56,7 @@ __all__ = [
 ]
 
 _SERVICE_MODE_PREFIX: Final = "service:"
+_CPU_QUOTA_US_MIN: Final = 1_000  # the kernel's
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,6 +201,7 @@ def build_container_request(
             template.container,
             mounts=mounts,
             security=security,
+            limits=_apply_default_limits(work.spec_entry),
             labels=string_map(_build_swarm_labels(work) | dict(template.container.labels)),
         ),
         network=network,
@@ -209,6 +212,25 @@ def build_container_request(
         volumes_from=previous_id,
         has_task_scoped_volumes=work.has_task_scoped_volumes,
         is_job=work.spec_entry.is_job,
+    )
+
+
+def _apply_default_limits(entry: TaskSpecEntry) -> ResourceLimits:
+    """Fill the limits that a service leaves open with the defaults of its project's tenants."""
+    limits = entry.template.container.limits
+    defaults = entry.confinement.default_limits if entry.confinement else None
+    if defaults is None:
+        return limits
+    if defaults.cpu_millis and not (limits.cpu_millis or limits.cpu_quota_us):
+        if limits.cpu_period_us:  # Docker refuses `cpus` beside a period
+            quota_us = max(_CPU_QUOTA_US_MIN, defaults.cpu_millis * limits.cpu_period_us // 1_000)
+            limits = replace(limits, cpu_quota_us=quota_us)
+        else:
+            limits = replace(limits, cpu_millis=defaults.cpu_millis)
+    return replace(
+        limits,
+        memory_bytes=limits.memory_bytes or defaults.memory_bytes,
+        pids=limits.pids or defaults.pids,
     )
 
 

@@ -136,6 +136,26 @@ async def test_from_a_new_user_to_their_end(authority, admin, eve):
         assert "dray recover-admin" in err
 
 
+async def test_a_tenant_s_limits_are_given_changed_and_taken_away(authority, admin):
+    """Each by itself; another role has none."""
+    async with administered(authority, admin):
+        limits = (
+            "--default-limit",
+            "memory=512m",
+            "--max-limit",
+            "cpus=2",
+            "--max-limit",
+            "pids=9",
+        )
+        await admin.does("user", "add", "ann", "--role", "tenant", "--project", "shop", *limits)
+        assert "maximum limits cpus=2 pids=9" in await admin.does("user", "ls")
+        text = await admin.does("user", "set", "ann", "--max-limit", "pids=any")
+        assert text.rstrip().endswith("default limits memory=512MiB; maximum limits cpus=2")
+        status, _, err = await admin.run("user", "set", "ann", "--max-limit", "disk=1g")
+        assert (status, "disk=1g" in err) == (2, True)
+        assert "limits" not in await admin.does("user", "set", "ann", "--role", "deployer")
+
+
 async def test_a_quota_is_given_changed_and_taken_away(authority, admin):
     """By the same arguments; each bound by itself."""
     async with administered(authority, admin):

@@ -24,6 +24,7 @@ from dray.model import (
 )
 from dray.scheduler.access.core.permissions import may_change
 from dray.scheduler.access.core.policy.fields import Need, find_hook_needs, find_needs
+from dray.scheduler.access.core.policy.limits import check_max_limits
 from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
@@ -114,6 +115,7 @@ class TenantPolicy:
             stored += [old] if old is not None else []
             if new is not None and not (old and _is_scaled_down(old.spec, new.spec)):
                 needs += after._find_service_needs(new.spec)
+                check_max_limits(self._tenant, new.spec)
         self._refuse(needs, "use")
         for record in stored:
             self.check_removal(record)

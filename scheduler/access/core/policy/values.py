@@ -12,7 +12,7 @@ from typing import Final
 
 from dray.access.allowances import normalize_capability
 from dray.cluster.docker_sockets import is_socket_mount
-from dray.cluster.ports import API_PORT, PEER_PORT, TUNNEL_PORT, WIREGUARD_PORTS
+from dray.cluster.ports import API_PORT, DAEMON_PORTS, PEER_PORT
 from dray.model import (
     AffinityTarget,
     ContainerSpec,
@@ -59,8 +59,7 @@ _DAEMON_PORTS: Final = (
     2376,
     2379,
     2380,
-    TUNNEL_PORT,
-    *WIREGUARD_PORTS,
+    *DAEMON_PORTS,
     *range(API_PORT, PEER_PORT + 1),
 )
 _RESERVED_LABEL_PREFIXES: Final = ("dray.", "com.docker.swarm.")

@@ -9,8 +9,9 @@ from dray.convert.wire import SERVICE_SPEC_BYTES_MAX
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, ResourceExhausted
 from dray.model import JobRun, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_label
-from dray.scheduler.access.core.policy.confinement import decide_confinement
+from dray.scheduler.access.core.policy.confinement import decide_confinement, list_tenants
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
+from dray.scheduler.access.core.policy.limits import check_max_limits
 from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.api.core.lookup import find_project, find_service, refuse_if_unreadable
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
@@ -49,7 +50,9 @@ def run_service(
     if tenant := find_tenant(snapshot, call.user):
         policy = TenantPolicy(snapshot, tenant, project, call.revisions_in_use)
         policy.check_service(apply_run_options(record.spec, options), "run")
-        confinement = decide_confinement(record.spec, record, tenant, is_tenant_project=True)
+        check_max_limits(tenant, record.spec)
+        tenants = list_tenants(snapshot, project)
+        confinement = decide_confinement(record.spec, record, tenant, tenants)
         record = dataclasses.replace(record, confinement=confinement)
     job = ServiceKey(project, service)
     _check_concurrent_runs(snapshot, job)

@@ -27,7 +27,7 @@ from dray.model import (
     ServiceSpec,
     StoreRevision,
 )
-from dray.scheduler.access.core.policy.confinement import decide_confinement, has_tenant
+from dray.scheduler.access.core.policy.confinement import decide_confinement, list_tenants
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
 from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.api.core.lookup import services_of
@@ -40,6 +40,7 @@ from dray.scheduler.api.writes.core.rules.addresses import (
     static_address_claims,
 )
 from dray.scheduler.api.writes.core.rules.quotas import check_quota
+from dray.scheduler.api.writes.core.rules.shares import check_tenant_shares
 from dray.scheduler.api.writes.core.rules.writers import check_database_servers
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
@@ -149,7 +150,7 @@ class _ProjectWrite:
         self._project = project
         self._write_context = call
         self._tenant = find_tenant(snapshot, call.user)
-        self._is_tenant_project = has_tenant(snapshot, project)
+        self._project_tenants = list_tenants(snapshot, project)
         self._stored_project = snapshot.projects.get(project)
         self._project_revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))
         counters = self._stored_project.counters if self._stored_project else ()
@@ -205,7 +206,7 @@ class _ProjectWrite:
             edit.is_restart,
             git_commit=self._write_context.git_commit,
             confinement=decide_confinement(
-                spec, restored or old, self._tenant, is_tenant_project=self._is_tenant_project
+                spec, restored or old, self._tenant, self._project_tenants
             ),
         )
         record = assign_socket_users(
@@ -304,6 +305,7 @@ class _ProjectWrite:
         TenantPolicy(self._snapshot, self._tenant, self._project, in_use).check_change(
             after, edited
         )
+        check_tenant_shares(self._snapshot, after, self._changed_services.keys(), self._tenant)
 
     def _with_metadata(self, record: ProjectRecord) -> ProjectRecord:
         """Return the project's record with its revision counters, times and call."""

@@ -64,6 +64,8 @@ def test_users_and_oneself() -> None:
             "projects": ["shop*", "bank"],
             "quota": {"cpu_millis": 7_500, "memory_bytes": 16 * GIB, "replicas": None},
             "allowed": [],
+            "default_limits": None,
+            "max_limits": None,
             "created": "2023-11-14T22:12:20.000Z",
         }
     ]
@@ -77,6 +79,8 @@ def test_users_and_oneself() -> None:
         "projects": ["shop*", "bank"],
         "quota": {"cpu_millis": 7_500, "memory_bytes": 16 * GIB, "replicas": None},
         "allowed": [],
+        "default_limits": None,
+        "max_limits": None,
         "cluster": "c1",
         "context": "prod",
         "certificate_ends": "2023-11-14T22:13:20.000Z",

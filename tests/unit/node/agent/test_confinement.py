@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import Confinement, Security
+from dray.model import Confinement, ContainerLimits, ResourceLimits, Security
 from dray.node.agent.core.container_request import build_container_request
 from dray.node.runtime.interface import ContainerNetwork
 from tests.node_agent import an_entry
@@ -23,3 +23,23 @@ def test_raw_sockets_need_cap_add(confinement, added, dropped):
     work = replace(a_work(), spec_entry=entry)
     request = build_container_request(work, ContainerNetwork("none"), mounts=(), shared={})
     assert request.spec.security.cap_drop == dropped
+
+
+@pytest.mark.parametrize(
+    ("own", "applied"),
+    [
+        (ResourceLimits(), ResourceLimits(500, 2**30, 100)),
+        (ResourceLimits(2_000, 2**31, -1), ResourceLimits(2_000, 2**31, -1)),
+        (ResourceLimits(cpu_quota_us=5_000), ResourceLimits(None, 2**30, 100, cpu_quota_us=5_000)),
+        (
+            ResourceLimits(cpu_period_us=50_000),
+            ResourceLimits(None, 2**30, 100, cpu_period_us=50_000, cpu_quota_us=25_000),
+        ),
+    ],
+)
+def test_default_limits_fill_what_a_service_leaves_open(own, applied):
+    """Docker refuses `cpus` beside a CFS period or quota."""
+    confinement = Confinement(default_limits=ContainerLimits(500, 2**30, 100))
+    work = replace(a_work(), spec_entry=an_entry(confinement=confinement, limits=own))
+    request = build_container_request(work, ContainerNetwork("none"), mounts=(), shared={})
+    assert request.spec.limits == applied

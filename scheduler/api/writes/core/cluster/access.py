@@ -17,6 +17,7 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
+from dray.scheduler.access.core.policy.limits import resolve_user_limits
 from dray.scheduler.api.writes.core.cluster.deploy_keys import delete_keys_of_user
 from dray.scheduler.api.writes.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.store.core.codec import encode
@@ -227,7 +228,7 @@ def set_user(snapshot: Snapshot, wanted: User, call: WriteContext) -> Draft:
     if quota is None and existing is not None and wanted.role.keeps_quota_of(existing.role):
         quota = existing.quota
     user = dataclasses.replace(
-        wanted,
+        resolve_user_limits(wanted, existing),
         quota=None if quota == Quota() else quota,
         created_unix_s=existing.created_unix_s if existing else now,
         valid_from_unix_s=existing.valid_from_unix_s if existing else now,

@@ -6,17 +6,9 @@ Other users may publish one port number twice: on different nodes (`mode: host`)
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final
 
 from dray.cluster.ingress import PROXY_PORTS, with_ports_of_proxy
-from dray.cluster.ports import (
-    API_PORT,
-    GOSSIP_PORT,
-    PEER_PORT,
-    STORE_PORT,
-    TUNNEL_PORT,
-    WIREGUARD_PORTS,
-)
+from dray.cluster.ports import DAEMON_PORTS
 from dray.errors import PermissionDenied
 from dray.model import PortProtocol, PublishedPort, PublishMode, ServiceSpec
 from dray.scheduler.api.writes.core.ownership.rights import WriterRights
@@ -24,8 +16,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 
 __all__ = ["check_tenant_ports"]
-
-_DAEMON_PORTS: Final = (API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUNNEL_PORT, *WIREGUARD_PORTS)
 
 
 def check_tenant_ports(
@@ -37,7 +27,7 @@ def check_tenant_ports(
         PermissionDenied: The message names the port.
     """
     # Bit masks of port numbers, since ranges can be long.
-    taken = dict.fromkeys(PortProtocol, sum(1 << number for number in _DAEMON_PORTS))
+    taken = dict.fromkeys(PortProtocol, sum(1 << number for number in DAEMON_PORTS))
     for spec in _list_foreign_services(snapshot, rights):
         for port in spec.ports:
             taken[port.protocol] |= _build_mask(port)

@@ -17,7 +17,7 @@ from dray.scheduler.ingress.core.routes import (
 )
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["check_route_limits"]
+__all__ = ["INGRESS_LIMITS", "INGRESS_UNITS", "check_route_limits", "measure_ingress_usage"]
 
 _LONGEST_VIP: Final = "255.255.255.255"
 # Estimates for a certificate with its key that is not issued yet.
@@ -33,8 +33,10 @@ class _IngressUsage(NamedTuple):
     certificate_bytes: int
 
 
-_LIMITS: Final = _IngressUsage(ROUTES_PER_MESSAGE_MAX, ROUTES_BYTES_MAX, CERTIFICATES_BYTES_MAX)
-_LIMIT_UNITS: Final = ("routes", "bytes of routes", "bytes of certificates")
+INGRESS_LIMITS: Final = _IngressUsage(
+    ROUTES_PER_MESSAGE_MAX, ROUTES_BYTES_MAX, CERTIFICATES_BYTES_MAX
+)
+INGRESS_UNITS: Final = ("routes", "bytes of routes", "bytes of certificates")
 _LIMIT_HINTS: Final = (
     "remove routes, or replace many host names by one with *.",
     "remove routes, or shorten their headers and users",
@@ -57,9 +59,10 @@ def check_route_limits(snapshot: Snapshot, project: str, services: Sequence[Serv
         if record.spec.dray.ingress
     }
     requested = {ServiceKey(project, service.name): service.dray.ingress for service in services}
-    before, after = _ingress_usage(snapshot, stored), _ingress_usage(snapshot, stored | requested)
+    before = measure_ingress_usage(snapshot, stored)
+    after = measure_ingress_usage(snapshot, stored | requested)
     for old, new, limit, unit, hint in zip(
-        before, after, _LIMITS, _LIMIT_UNITS, _LIMIT_HINTS, strict=True
+        before, after, INGRESS_LIMITS, INGRESS_UNITS, _LIMIT_HINTS, strict=True
     ):
         if new > max(old, limit):
             raise ResourceExhausted(
@@ -69,9 +72,10 @@ def check_route_limits(snapshot: Snapshot, project: str, services: Sequence[Serv
             )
 
 
-def _ingress_usage(
+def measure_ingress_usage(
     snapshot: Snapshot, routes: Mapping[ServiceKey, Sequence[IngressRoute]]
 ) -> _IngressUsage:
+    """Return what these routes take of each of `INGRESS_LIMITS`."""
     targets = [IngressTarget(key, _LONGEST_VIP, route) for key in routes for route in routes[key]]
     certificates = {
         host: len(host) + _certificate_bytes(snapshot, host, target.route)
