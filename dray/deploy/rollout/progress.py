@@ -39,7 +39,7 @@ class WaitOutcome(enum.Enum):
     CRASH_LOOP = 6
     """A service has kept crashing for as long as it is waited for."""
     BLOCKED = 7
-    """A service cannot converge until a user frees its port, or fixes a dependency."""
+    """A service cannot converge until a user frees its port, or fixes a route or dependency."""
 
 
 _OUTCOME_BY_ROLLOUT_STATE: Final = {
@@ -452,4 +452,5 @@ def _problems_not_in_status(service: Service) -> tuple[str, ...]:
 
 
 def _list_problems(service: Service) -> tuple[str, ...]:
-    return tuple(filter(None, (service.blocked_reason, *service.problems)))[:PROBLEMS_SHOWN_MAX]
+    problems = dict.fromkeys(filter(None, (service.blocked_reason, *service.problems)))
+    return tuple(problems)[:PROBLEMS_SHOWN_MAX]

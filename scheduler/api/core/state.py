@@ -467,9 +467,8 @@ class ClusterState:
         # A rollout may be rolled back until the leader has completed it.
         is_converged = converged_unix_s <= self.now_unix_s and not is_rolling
         is_converged &= ports.is_published and not unrouted
-        blocked = (
-            "" if is_converged else ports.blocked_reason or describe_dead_dependency(self, key)
-        )
+        blocked = ports.blocked_reason or next(filter(unrouted.get, unrouted), "")
+        blocked = "" if is_converged else blocked or describe_dead_dependency(self, key)
         others = (*blockers, *ports.problems, *unrouted, *stuck)
         problems = (*self._lost_node_notes(key, tasks), *self._problem_reasons(tasks), *others)
         return Service(

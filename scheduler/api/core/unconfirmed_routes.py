@@ -49,9 +49,12 @@ def describe_unconfirmed_routes(
         elif loaded.error:
             names_by_cause[f", whose proxy rejects them: {loaded.error}", True].append(record.name)
     causes = dict(_describe_missing_certificates(snapshot, service))
+    is_certificate_changing = bool(causes)  # then a proxy's rejection is of the previous one
     for (cause, is_final), names in sorted(names_by_cause.items()):
         nodes = ", ".join(sorted(names)[:_NAMED_NODES_MAX])
-        causes[f"its routes are not in force on {nodes}{cause}"] = is_final
+        causes[f"its routes are not in force on {nodes}{cause}"] = (
+            is_final and not is_certificate_changing
+        )
     return causes
 
 

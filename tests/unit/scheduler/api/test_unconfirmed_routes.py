@@ -77,6 +77,7 @@ def test_a_certificate_from_a_secret_is_part_of_the_routes(monkeypatch):
     monkeypatch.setattr("dray.scheduler.ingress.core.routes.acme_settings", lambda _: object())
     without = LoadedRoutes(a_key(), digest_routes(OWN))
     assert list(describe_state(make_snapshot(OWN), without).values()) == [False]
+    assert not any(describe_state(make_snapshot(OWN), replace(without, error="old")).values())
     key = IngressKey("bank.test", issuer="secret shop/tls")
     refused = make_snapshot(OWN, replace(key, problem="no key", failures=1))
     assert describe_state(refused, None) == {
