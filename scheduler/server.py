@@ -11,7 +11,7 @@ import secrets
 import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -53,8 +53,9 @@ from dray.scheduler.ingress.dns_records import DnsRecords
 from dray.scheduler.leader.cleanup import run_cleanup_loop
 from dray.scheduler.leader.compaction import run_compaction_loop
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
-from dray.scheduler.leader.election.lease_keeper import LeaseKeeper
+from dray.scheduler.leader.election.lease_keeper import RENEWAL_LATE_AFTER_TTL_FRACTION, LeaseKeeper
 from dray.scheduler.leader.election.prober import watch_leader
+from dray.scheduler.leader.election.sole_lease import SoleLease
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
 from dray.scheduler.leader.image_cleanup import ImageCleanup
@@ -216,8 +217,11 @@ class Server:
             self._new_store_client(None),
             self._new_store_client(election_timeouts),
         )
+        # The election's attempts are too short for servers that are all slow: the keeper's wait.
+        late_s = ttl_s * (1 - RENEWAL_LATE_AFTER_TTL_FRACTION)
+        keeper_timeouts = replace(election_timeouts, call_s=late_s, attempt_s=late_s)
         keeper = LeaseKeeper(
-            lambda: self._new_store_client(election_timeouts),
+            lambda: self._new_store_client(keeper_timeouts),
             ttl_s=ttl_s,
             clock=self._clock,
             log=self._log,
@@ -565,8 +569,7 @@ class Server:
         supervisor.add("nodes", lambda: parts.nodes.run(streams))
         supervisor.add("rounds", lambda: rounds().run())
         supervisor.add("successor images", successor_images.run)
-        granting = partial(streams.lease_granter.run, parts.store, term.fence, parts.mirror)
-        supervisor.add("grants", granting)
+        self._add_leases(supervisor, parts, term, streams)
         supervisor.add("scaling", lambda: self._new_scaling_loop(parts, term).run())
         self._add_rebalancing(supervisor, parts, term)
         self._add_ingress(supervisor, parts, term, streams)
@@ -590,6 +593,19 @@ class Server:
             parts.leadership.end_term()
             parts.nodes.end_term()
             unfreeze_all()
+
+    def _add_leases(
+        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm, streams: NodeStreams
+    ) -> None:
+        """Add the loops that grant singleton leases, and hold the long lease of a sole manager."""
+        assert self._api is not None
+        store, mirror = parts.store, parts.mirror
+        sole_lease = SoleLease(term.epoch, parts.election, store, mirror, self._clock, self._log)
+        # An external etcd outlives this host, and a replacement would have to wait for the lease.
+        if self._api.syncs.environment.has_managed_etcd:
+            supervisor.add("sole lease", sole_lease.run)
+        grant = streams.lease_granter.run
+        supervisor.add("grants", partial(grant, store, term.fence, mirror, sole_lease.is_valid))
 
     def _add_syncs(self, supervisor: LoopSupervisor, term: LeaderTerm) -> None:
         """Add the leader's loop that deploys from git."""

@@ -2,17 +2,20 @@
 
 A leader may have been deposed without knowing it yet. So it checks the store after a request
 arrives, and responds only if its leader key is still there. Then no other leader existed when the
-node sent the request, which is when the node starts counting the lease.
+node sent the request, which is when the node starts counting the lease. A sole manager
+knows that without etcd (`leader/election/sole_lease.py`).
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.cluster.node_messages import GrantReply, GrantRequest
 from dray.cluster.upgrades import LEASE_EXTENSION_S
+from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError, Unavailable
 from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import Observations
@@ -22,7 +25,8 @@ from dray.scheduler.store.mirror import StoreCache
 
 __all__ = ["SingletonLeaseGranter"]
 
-LEADER_CHECK_TIMEOUT_S: Final = 2.0  # a slow store stops no singleton; nodes retry by then
+LEADER_CHECK_TIMEOUT_S: Final = 2.5  # a slow store stops no singleton; nodes retry by then
+SECOND_CHECK_DELAY_S: Final = 0.5  # the store's client gives up its first attempt then
 BATCH_WINDOW_S: Final = 0.05  # requests in this window share one leadership check
 
 
@@ -48,13 +52,20 @@ class SingletonLeaseGranter:
         self._requests[node_id] = (link, request, self._clock.monotonic_s())
         self._has_requests.set()
 
-    async def run(self, store: Store, fence: Compare, mirror: StoreCache | None = None) -> None:
+    async def run(
+        self,
+        store: Store,
+        fence: Compare,
+        mirror: StoreCache | None = None,
+        has_sole_lease: Callable[[], bool] = bool,
+    ) -> None:
         """Answer requests until cancelled.
 
         Args:
             store: The store.
             fence: Holds while this scheduler leads.
             mirror: Shows whether an upgrade extends the leases; None: none does.
+            has_sole_lease: Returns whether it is certain that no other scheduler leads now.
         """
         if mirror is not None:
             await mirror.wait_revision(fence.revision)  # all writes of earlier leaders
@@ -65,7 +76,7 @@ class SingletonLeaseGranter:
             await self._has_requests.wait()
             self._has_requests.clear()
             requests, self._requests = self._requests, {}
-            if await self._confirm_leadership(store, fence):
+            if has_sole_lease() or await self._confirm_leadership(store, fence):
                 extension_s = _read_extension_s(mirror)
                 for node_id, (link, request, at_s) in requests.items():
                     reply = self._leases.handle_request(node_id, request, at_s, extension_s)
@@ -75,13 +86,26 @@ class SingletonLeaseGranter:
             await self._clock.sleep(BATCH_WINDOW_S)
 
     async def _confirm_leadership(self, store: Store, fence: Compare) -> bool:
-        """Return whether this scheduler certainly led when this was called."""
+        """Return whether this scheduler certainly led when this was called.
+
+        The transaction soon leaves a hung server for the next, and so never hears from servers that
+        are all slow. The read waits for those.
+        """
+
+        async def compare_key() -> bool:
+            response = await store.commit(Txn((fence,), (), is_safe_to_retry=True))
+            return isinstance(response, Committed)
+
+        async def read_key() -> bool:
+            await self._clock.sleep(SECOND_CHECK_DELAY_S)
+            item = (await store.get(fence.key)).item
+            return item is not None and item.create_revision == fence.revision
+
         try:
             async with asyncio.timeout(LEADER_CHECK_TIMEOUT_S):
-                response = await store.commit(Txn((fence,), (), is_safe_to_retry=True))
+                return all((await wait_for_first(compare_key(), read_key())).values())
         except (DrayError, TimeoutError):
             return False
-        return isinstance(response, Committed)
 
 
 def _may_have_extended_leases(mirror: StoreCache) -> bool:

@@ -18,6 +18,8 @@ so is the leader key while it leads. The rules:
    the generation. Both cases are one comparison of (generation, revision) pairs. A scheduler that
    has seen the revision go back refuses to lead even after it grows past the old one, because the
    changes planned in between are still missing.
+6. A sole manager moves the key to a long lease (`sole_lease`). Its term then outlasts the short
+   lease, and no other scheduler can end it.
 
 `handle(event, now_s)` returns effects; `next_tick_at_s` is the time of the next call if no event
 comes. At most one store operation of each kind is in flight, and its outcome arrives as an event.
@@ -33,7 +35,7 @@ from typing import Final, TypeAlias, assert_never
 
 from dray.model import NO_EPOCH, Epoch, StoreRevision
 from dray.names import SchedulerId
-from dray.scheduler.store.core.snapshot import Leader
+from dray.scheduler.store.core.snapshot import Leader, Snapshot
 from dray.scheduler.store.interface import LeaseId
 
 __all__ = [
@@ -60,10 +62,12 @@ __all__ = [
     "RevokeLease",
     "Role",
     "SchedulerStopping",
+    "SoleLeaseChanged",
     "StartTerm",
     "StoreObserved",
     "TermEnded",
     "Tick",
+    "is_sole_manager",
 ]
 
 RETRY_INTERVAL_S: Final = (
@@ -147,6 +151,14 @@ class LeaseEnded:
 
 
 @dataclass(frozen=True, slots=True)
+class SoleLeaseChanged:
+    """The key of a term is on a long lease until `valid_until_s`; 0: it may no longer be."""
+
+    epoch: Epoch
+    valid_until_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class CampaignWon:
     """The leader key was created, at this revision."""
 
@@ -204,6 +216,7 @@ Event: TypeAlias = (
     | LeaseRenewed
     | LeaseRenewalFailed
     | LeaseEnded
+    | SoleLeaseChanged
     | CampaignWon
     | CampaignFailed
     | LeaderProvedDead
@@ -315,6 +328,7 @@ class ElectionStateMachine:
         self._role = Role.FOLLOWING
         self._epoch = NO_EPOCH
         self._lease: _Lease | None = None
+        self._sole_lease_until_s = 0.0
         self._last_observed_store: StoreObserved | None = None
         self._death_proof_by_revision: dict[StoreRevision, str] = {}
         self._campaign_after_revision = StoreRevision(0)
@@ -340,9 +354,23 @@ class ElectionStateMachine:
         return self._highest_store_position
 
     @property
+    def lease(self) -> LeaseId | None:
+        """This scheduler's short lease; None: it holds none."""
+        return None if self._lease is None else self._lease.lease
+
+    @property
     def lease_valid_until_s(self) -> float:
-        """Until when, at least, the store keeps this scheduler's lease; 0: it holds none."""
-        return 0.0 if self._lease is None else self._lease.valid_until_s
+        """Until when, at least, the store keeps a lease of this scheduler; 0: it holds none."""
+        short_until_s = 0.0 if self._lease is None else self._lease.valid_until_s
+        return max(short_until_s, self._sole_lease_until_s)
+
+    @property
+    def stored_sole_lease(self) -> LeaseId | None:
+        """The long lease that the store last showed for this scheduler; None: it showed none."""
+        leader = None if self._last_observed_store is None else self._last_observed_store.leader
+        if leader is None or leader.record.scheduler_id != self._config.scheduler_id:
+            return None
+        return LeaseId(leader.record.sole_lease) or None
 
     @property
     def next_tick_at_s(self) -> float | None:
@@ -350,12 +378,13 @@ class ElectionStateMachine:
         times: list[float] = []
         if self._is_stopping:  # no more operations; the end of the term is an event
             return None if self._lease is None else self._lease.valid_until_s
+        if self._role is Role.LEADING:
+            times.append(self.lease_valid_until_s - STEP_DOWN_MARGIN_S)
         if self._lease is None:
             if GrantLease not in self._operations_in_flight:
                 times.append(self._retry_at_s)
         else:
-            is_leading = self._role is Role.LEADING
-            times.append(self._lease.valid_until_s - (STEP_DOWN_MARGIN_S if is_leading else 0.0))
+            times.append(self._lease.valid_until_s)
             if RenewLease not in self._operations_in_flight:
                 times.append(self._lease.renew_at_s)
             if self._may_campaign() and Campaign not in self._operations_in_flight:
@@ -404,6 +433,9 @@ class ElectionStateMachine:
                 self._operations_in_flight.discard(RenewLease)
                 if self._lease is not None and self._lease.lease == event.lease:
                     self._lease = None
+            case SoleLeaseChanged():
+                if self._role is Role.LEADING and event.epoch == self._epoch:
+                    self._sole_lease_until_s = event.valid_until_s
             case CampaignWon():
                 self._operations_in_flight.discard(Campaign)
                 self._begin_term(
@@ -475,15 +507,15 @@ class ElectionStateMachine:
             return
         reason = self._reason_to_end_term(now_s)
         if reason:
-            self._role = Role.ENDING
+            self._role, self._sole_lease_until_s = Role.ENDING, 0.0
             effects.append(EndTerm(reason))
 
     def _reason_to_end_term(self, now_s: float) -> str:
         if self._is_stopping:
             return "the scheduler is stopping"
-        if self._lease is None:
+        if not self.lease_valid_until_s:
             return "the lease expired or was revoked"
-        if now_s >= self._lease.valid_until_s - STEP_DOWN_MARGIN_S:
+        if now_s >= self.lease_valid_until_s - STEP_DOWN_MARGIN_S:
             return "the lease could not be renewed"
         if self._highest_epoch > self._epoch:
             return "a higher epoch was seen"
@@ -563,7 +595,10 @@ class ElectionStateMachine:
             if Campaign in self._operations_in_flight or self._has_won_without_response(leader):
                 return None
             reason = "it is an earlier term or process of this scheduler"
-        return RevokeLease(LeaseId(leader.record.lease), reason) if reason else None
+        elif leader.record.sole_lease:  # its holder grants singleton leases until that expires
+            return None
+        lease = LeaseId(leader.record.sole_lease or leader.record.lease)
+        return RevokeLease(lease, reason) if reason else None
 
     def _may_campaign(self) -> bool:
         observed = self._last_observed_store
@@ -601,6 +636,21 @@ class ElectionStateMachine:
         if type(effect) not in self._operations_in_flight:
             self._operations_in_flight.add(type(effect))
             effects.append(effect)
+
+
+def is_sole_manager(snapshot: Snapshot) -> bool:
+    """Return whether the leader has no successor, and so should hold a long lease.
+
+    A manager whose scheduler is down still counts. So does an upgrade: it may go back to a release
+    that cannot revoke the long lease of a crashed scheduler.
+    """
+    leader, upgrade = snapshot.leader, snapshot.upgrade
+    return (
+        leader is not None
+        and snapshot.schedulers.keys() <= {leader.record.scheduler_id}
+        and (upgrade is None or not upgrade.has_extended_leases)
+        and sum(node.is_manager for node in snapshot.nodes.values()) <= 1
+    )
 
 
 def _epoch_of(leader: Leader) -> Epoch:

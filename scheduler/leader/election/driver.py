@@ -42,6 +42,7 @@ from dray.scheduler.leader.election.core import (
     RevokeLease,
     Role,
     SchedulerStopping,
+    SoleLeaseChanged,
     StartTerm,
     StoreObserved,
     TermEnded,
@@ -167,6 +168,15 @@ class Election:
     def ineligible_reason(self) -> str:
         """The reason why this scheduler may not lead, for the operator; empty: it may."""
         return self._ineligible_reason
+
+    @property
+    def lease(self) -> LeaseId | None:
+        """This scheduler's short lease; None: it holds none now."""
+        return self._state_machine.lease
+
+    def report_sole_lease(self, epoch: Epoch, valid_until_s: float) -> None:
+        """Report until when the key of a term is on a long lease; 0: it may no longer be."""
+        self._events.put_nowait(SoleLeaseChanged(epoch, valid_until_s))
 
     def report_leader_dead(self, create_revision: StoreRevision, reason: str) -> None:
         """Report that the leader whose key has this create revision is dead, with the proof."""
@@ -405,19 +415,19 @@ class Election:
         self._events.put_nowait(RevokeAttempted())
 
     async def _resign(self) -> None:
-        """Revoke the lease, which deletes the leader key and this scheduler's record."""
+        """Revoke the leases, which deletes the leader key and this scheduler's record."""
         if self._lease_keeper is not None:
             self._lease_keeper.forget_lease()
         now_s = self._clock.monotonic_s()
         effects = self._state_machine.handle(SchedulerStopping(), now_s)
         effects += self._state_machine.handle(TermEnded(), now_s)
-        for effect in effects:
-            if isinstance(effect, RevokeLease):
-                try:
-                    async with cleanup_timeout(REVOKE_TIMEOUT_S):
-                        await self._store.revoke_lease(effect.lease)
-                except (DrayError, TimeoutError) as error:
-                    self._log.warning("lease not revoked", error=str(error))
+        leases = [effect.lease for effect in effects if isinstance(effect, RevokeLease)]
+        try:
+            async with cleanup_timeout(REVOKE_TIMEOUT_S):
+                for lease in filter(None, (self._state_machine.stored_sole_lease, *leases)):
+                    await self._store.revoke_lease(lease)
+        except (DrayError, TimeoutError) as error:
+            self._log.warning("lease not revoked", error=str(error))
         self._leader_task = None
         await self._persist_state()
 

@@ -25,7 +25,12 @@ from dray.errors import DrayError
 from dray.scheduler.leader.election.core import LeaseRenewed
 from dray.scheduler.store.interface import LeaseId, LeaseLost
 
-__all__ = ["HEARTBEAT_TIMEOUT_S", "LeaseKeeper", "LeaseRenewalClient"]
+__all__ = [
+    "HEARTBEAT_TIMEOUT_S",
+    "RENEWAL_LATE_AFTER_TTL_FRACTION",
+    "LeaseKeeper",
+    "LeaseRenewalClient",
+]
 
 HEARTBEAT_TIMEOUT_S: Final = (
     20.0  # without a heartbeat; far longer than the event loop is ever blocked

@@ -94,6 +94,7 @@ class LeaderRecord:
         version: Its version of dray.
         since_unix_s: When it was elected.
         lease: Its lease, which another scheduler revokes once it has proof that it is dead.
+        sole_lease: The long lease of a sole manager, which the key is attached to instead; 0: none.
     """
 
     scheduler_id: SchedulerId
@@ -104,6 +105,7 @@ class LeaderRecord:
     version: str = ""
     since_unix_s: float = 0.0
     lease: int = 0
+    sole_lease: int = 0
 
 
 @dataclass(frozen=True, slots=True)

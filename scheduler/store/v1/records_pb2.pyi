@@ -43,6 +43,7 @@ class LeaderRecord(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     LEASE_FIELD_NUMBER: _builtins.int
+    SOLE_LEASE_FIELD_NUMBER: _builtins.int
     scheduler_id: _builtins.bytes
     """The scheduler."""
     cluster_id: _builtins.bytes
@@ -59,6 +60,10 @@ class LeaderRecord(_message.Message):
     """When it was elected."""
     lease: _builtins.int
     """Its lease, that who has proof of its death may revoke."""
+    sole_lease: _builtins.int
+    """The long lease of a sole manager, which the key is attached to instead; 0: none. No other
+    scheduler may revoke it.
+    """
     def __init__(
         self,
         *,
@@ -70,10 +75,11 @@ class LeaderRecord(_message.Message):
         version: _builtins.str = ...,
         since_unix_s: _builtins.float = ...,
         lease: _builtins.int = ...,
+        sole_lease: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "node_id", b"node_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "address", b"address", "cluster_id", b"cluster_id", "generation", b"generation", "lease", b"lease", "node_id", b"node_id", "scheduler_id", b"scheduler_id", "since_unix_s", b"since_unix_s", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "address", b"address", "cluster_id", b"cluster_id", "generation", b"generation", "lease", b"lease", "node_id", b"node_id", "scheduler_id", b"scheduler_id", "since_unix_s", b"since_unix_s", "sole_lease", b"sole_lease", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__node_id: _TypeAlias = _typing.Literal["node_id"]  # noqa: Y015
     _WhichOneofArgType__node_id: _TypeAlias = _typing.Literal["_node_id", b"_node_id"]  # noqa: Y015
@@ -936,7 +942,10 @@ class VolumeReplication(_message.Message):
     conversion_error: _builtins.str
     """Why its conversion failed. Until the next apply, none stops its services."""
     has_host_outlived_daemon: _builtins.bool
-    """Its node's host has responded while the node was down, and the node has not connected since."""
+    """Its node's host has responded while the node was down, or 15 s after its daemon had exited, and
+    the node has not connected since. The host may be unfenced, so a failover waits until it has
+    been silent for 30 s.
+    """
     @_builtins.property
     def holders(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The nodes that receive its snapshots."""
