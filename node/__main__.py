@@ -12,6 +12,7 @@ from dray.daemon.log import configure_logging, get_logger
 from dray.daemon.tasks import run_until_signal
 from dray.errors import InvalidRequest
 from dray.node.settings import NodeSettings
+from dray.utils.priority import raise_daemon_priority
 
 if TYPE_CHECKING:
     from dray.node.server import Server
@@ -41,6 +42,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
     if action != "run":
         return _run_config_or_doctor(action, arguments)
     settings = NodeSettings.load(arguments)
+    raise_daemon_priority()  # before the imports: singleton leases run out meanwhile
     from dray.node.server import Server  # the short commands do without it
 
     configure_logging(level=settings.log_level, log_format=settings.log_format)

@@ -13,6 +13,7 @@ from dray.daemon.log import configure_logging, get_logger
 from dray.daemon.tasks import run_until_signal
 from dray.scheduler.gc_tuning import tune_gc
 from dray.scheduler.settings import SchedulerSettings
+from dray.utils.priority import raise_daemon_priority
 
 if TYPE_CHECKING:
     from dray.scheduler.server import Server
@@ -37,6 +38,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
         for setting in settings.describe():
             print(f"{setting.name} = {setting.value}  # {setting.source}")
         return 0
+    raise_daemon_priority()
     from dray.scheduler.server import Server  # not needed for `config`
 
     configure_logging(level=settings.log_level, log_format=settings.log_format)

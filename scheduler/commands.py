@@ -8,6 +8,7 @@ import signal
 from collections.abc import Sequence
 from typing import Final
 
+from dray.utils.priority import wrap_as_helper
 from dray.utils.timeouts import cleanup_timeout
 
 __all__ = ["run_and_get_error"]
@@ -45,12 +46,14 @@ async def run_and_get_error(
 
 async def _start(argv: Sequence[str], *, has_input: bool) -> asyncio.subprocess.Process:
     """Start a process. Shielded, because asyncio kills one whose start is cancelled."""
+    argv = await asyncio.to_thread(wrap_as_helper, argv)
     starting = asyncio.create_task(
         asyncio.create_subprocess_exec(
             *argv,
             stdin=asyncio.subprocess.PIPE if has_input else asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.DEVNULL,
             stderr=asyncio.subprocess.PIPE,
+            start_new_session=True,
         )
     )
     try:

@@ -15,6 +15,7 @@ from typing import IO, Final
 from dray.bundle.running import find_bundled_program
 from dray.restic.failures import Failure
 from dray.restic.output import Output
+from dray.utils.priority import wrap_as_helper
 from dray.utils.timeouts import cleanup_timeout
 
 __all__ = ["Command", "find_program", "run_command"]
@@ -62,11 +63,10 @@ def find_program(name: str) -> tuple[str, ...]:
     """Return the command that runs a program as a background child; empty if it is missing."""
     if (program := find_bundled_program(name) or shutil.which(name)) is None:
         return ()
-    nice, setpriv = shutil.which("nice"), shutil.which("setpriv")
+    setpriv = shutil.which("setpriv")
     return (
         *((setpriv, "--pdeathsig", "INT", "--") if setpriv else ()),
-        *((nice, "-n", "10") if nice else ()),
-        os.path.abspath(program),
+        *wrap_as_helper((os.path.abspath(program),)),
     )
 
 

@@ -20,6 +20,7 @@ from dray.host.store.database import repair_member_list
 from dray.host.store.settings import build_etcd_command, read_member_name_and_address
 from dray.machine.local_addresses import is_local_address
 from dray.machine.superseded import read_stale_etcd_marker
+from dray.utils.priority import raise_daemon_priority
 
 __all__ = ["main"]
 
@@ -47,6 +48,7 @@ def main(settings: Path) -> None:
     except DrayError as error:
         sys.exit(f"dray: {error}")
     _repair_member_list(layout)
+    raise_daemon_priority()
     os.execvp(command[0], command)  # noqa: S606  (a list of words, no shell)
 
 

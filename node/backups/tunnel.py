@@ -22,6 +22,7 @@ from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import FailedPrecondition
 from dray.node.backups import bridge
 from dray.node.runtime.core.output_tail import format_output_tail
+from dray.utils.priority import wrap_as_helper
 
 __all__ = ["TunnelEntrance", "serve_repository"]
 
@@ -111,12 +112,13 @@ async def serve_repository(
     options = ("--stdio", "--config=/dev/null", "--cache-objects=false", "--log-level=ERROR")
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
-        *(program, "serve", "restic", *options, path),
+        *await asyncio.to_thread(wrap_as_helper, (program, "serve", "restic", *options, path)),
         stdin=pipe,
         stdout=pipe,
         stderr=pipe,
         env={"HOME": "/nonexistent"},
         umask=0o077,
+        start_new_session=True,
     )
     assert process.stdin is not None
     assert process.stdout is not None

@@ -27,6 +27,7 @@ from dray.node.volumes.directories import (
     resolve_bind_directory,
     resolve_volume_directory,
 )
+from dray.utils.priority import wrap_as_helper
 from dray.views import VolumeTarget
 from dray.volume_archive.entries import MANIFEST_HEADER
 
@@ -343,10 +344,11 @@ async def _run_worker(
         DrayError: The worker failed.
     """
     arguments = (action, location.directory, *map(str, location.owner_offset), staging)
+    command = await asyncio.to_thread(wrap_as_helper, (*_WORKER_COMMAND, *arguments))
     pipe = asyncio.subprocess.PIPE
     try:
         process = await asyncio.create_subprocess_exec(
-            *_WORKER_COMMAND, *arguments, stdin=pipe, stdout=pipe, stderr=pipe
+            *command, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
         )
     except OSError as error:
         raise FailedPrecondition(f"cannot start the volume copy process: {error}") from error

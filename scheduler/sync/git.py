@@ -27,6 +27,7 @@ from dray.errors import DrayError, FailedPrecondition, NotFound, ResourceExhaust
 from dray.scheduler.sync.core.remote import Remote, Transport, parse_remote
 from dray.scheduler.sync.core.rights import check_addresses
 from dray.scheduler.sync.core.tree import CommitFiles, select_files, split_blobs
+from dray.utils.priority import wrap_as_helper
 from dray.views import SyncCredentials, SyncSpec
 
 __all__ = ["GitLimits", "Repository", "check_programs", "open_repository"]
@@ -213,7 +214,7 @@ class Repository:
         self, argv: Sequence[str], source: IO[bytes], output: IO[bytes], errors: IO[bytes]
     ) -> int:
         with subprocess.Popen(
-            argv,
+            wrap_as_helper(argv),
             stdin=source,
             stdout=output,
             stderr=errors,

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, ParamSpec, TypeVar
 
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
+from dray.utils.priority import wrap_as_helper
 
 __all__ = ["FULL_HINT", "call", "find_program", "run_program", "run_to_end"]
 
@@ -58,16 +59,21 @@ def find_program(name: str) -> str:
 
 
 @contextlib.asynccontextmanager
-async def run_program(name: str, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
+async def run_program(
+    name: str, *arguments: str, is_bulk: bool = False
+) -> AsyncIterator[asyncio.subprocess.Process]:
     """Run a program, and wait for it when the block ends; if the block fails it is killed.
+
+    With `is_bulk` it yields to containers; see `wrap_as_helper`.
 
     Raises:
         DrayError: The program failed.
     """
     path, pipe = await call(find_program, name), asyncio.subprocess.PIPE
+    argv = await call(wrap_as_helper, (path, *arguments), is_bulk=is_bulk)
     try:
         process = await asyncio.create_subprocess_exec(
-            path, *arguments, stdin=pipe, stdout=pipe, stderr=pipe, env={"LC_ALL": "C"}
+            *argv, stdin=pipe, stdout=pipe, stderr=pipe, env={"LC_ALL": "C"}, start_new_session=True
         )
     except OSError as error:
         raise FailedPrecondition(f"cannot start {name}: {error.strerror}") from error

@@ -18,7 +18,7 @@ async def measure_directory(directory: str) -> int:
     """
     size = b""
     with contextlib.suppress(FailedPrecondition):  # files vanish while a container runs
-        async with run_program("du", "-s", "-B1", "--", directory) as process:
+        async with run_program("du", "-s", "-B1", "--", directory, is_bulk=True) as process:
             assert process.stdout is not None
             size = (await process.stdout.read()).partition(b"\t")[0]
     if not size.isdigit():

@@ -90,7 +90,10 @@ class Snapshots:
         parents = [self.get_subvolume(name, parent_id)] if parent_id else []
         async with self.hold([path, *parents]):
             options = ("-p", str(parents[0])) if parents else ()
-            async with run_program("btrfs", "send", *options, str(path)) as process:
+            # A difference is small, and its delay adds to what a failover loses.
+            async with run_program(
+                "btrfs", "send", *options, str(path), is_bulk=not parents
+            ) as process:
                 assert process.stdout is not None
                 while piece := await process.stdout.read(PIECE_BYTES_MAX):
                     await write(piece)

@@ -28,6 +28,7 @@ from dray.scheduler.api.compose.loader import (
     WorkerFailure,
     build_limit_error,
 )
+from dray.utils.priority import BULK_NICENESS
 
 __all__ = ["main"]
 
@@ -38,7 +39,7 @@ _WARNINGS_MAX: Final = 50
 
 def main() -> None:
     """Serve one load."""
-    os.nice(10)
+    os.nice(max(0, BULK_NICENESS - os.nice(0)))
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a dump would hold secrets
     resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX,) * 2)
     resource.setrlimit(resource.RLIMIT_CPU, (int(LOAD_TIMEOUT_S),) * 2)  # if the scheduler dies
