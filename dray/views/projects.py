@@ -256,8 +256,8 @@ class Service:
         watched_until_unix_s: If only the monitoring period keeps it from being converged: when that
             ends, by the scheduler's clock. Otherwise 0.
         failed: Slots that have failed and are not run again until the service is changed.
-        blocked_reason: Why it cannot converge until a user acts: another program holds its port, its
-            routes are rejected, or a dependency has ended for good. Empty: waiting may help.
+        blocked_reason: Why it cannot converge until a user acts: another program holds its port,
+            its routes are rejected, or a dependency has ended for good. Empty: waiting may help.
         unpublished_nodes: Ready nodes that refuse one of its ports in ingress mode, or have not
             confirmed them.
     """
