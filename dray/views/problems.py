@@ -25,8 +25,8 @@ class Problem:
 
     Attributes:
         kind: One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-            database, replication, volume, quorum, cluster, alerts and zone-down. Later releases
-            may add more.
+            database, route, replication, volume, quorum, cluster, alerts and zone-down. Later
+            releases may add more.
         subject: What has it, such as "shop/web" or "host1".
         project: The project that it concerns; empty: the cluster.
         service: The service that it concerns; empty: none.

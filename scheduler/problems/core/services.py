@@ -10,6 +10,7 @@ from dray.model import JOB_KINDS, ONLY_BY_HAND, NodeCondition, ServiceKey, Servi
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.core.stuck_runs import describe_stuck_runs
 from dray.scheduler.api.core.task_warnings import CRASH_LOOP_WARNING
+from dray.scheduler.api.core.unconfirmed_routes import describe_unconfirmed_routes
 from dray.scheduler.ingress.core.status import format_time
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.problems.core.tracking import Symptom
@@ -21,6 +22,7 @@ __all__ = ["find_newest_runs", "list_service_symptoms"]
 CRASH_LOOP_GRACE_S: Final = 15.0  # a program may crash a few times until its database is up
 FAILURE_GRACE_S: Final = 30.0
 START_GRACE_S: Final = 600.0  # for pulls, dependencies, slow stops and reboots
+ROUTE_GRACE_S: Final = 60.0  # a proxy may take half of that to load thousands of routes
 STUCK_RUN_GRACE_S: Final = 60.0
 DROPPED_TICK_GRACE_S: Final = 600.0  # `overlap: wait` also serves to run a job back to back
 ROLLED_BACK_TTL_S: Final = 3_600.0  # the service is well again, and may not be deployed for long
@@ -53,6 +55,11 @@ def list_service_symptoms(
         for count in state.count_slots([key])
     ):
         yield from _list_slot_symptoms(state, record, key)
+    if record.spec.dray.ingress and state.leader_state is not None:
+        observed = state.leader_state.observed
+        causes = describe_unconfirmed_routes(state.snapshot, observed, state.task_index, key)
+        if causes:
+            yield Symptom("route", ROUTE_GRACE_S, _describe("route", key, next(iter(causes))))
     rollout = state.snapshot.rollouts.get(key)
     if rollout is not None and (
         rollout.state in (RolloutState.PAUSED, RolloutState.ROLLING_BACK)

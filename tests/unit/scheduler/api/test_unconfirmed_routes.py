@@ -14,9 +14,12 @@ from dray.model import (
     ServiceExtensions,
     SlotKey,
 )
+from dray.scheduler.api.core.interfaces import LeaderState
+from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.core.unconfirmed_routes import describe_unconfirmed_routes
 from dray.scheduler.ingress.core.routes import digest_routes, ingress_targets
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.problems.core.services import list_service_symptoms
 from dray.scheduler.store.core.records import IngressKey
 from tests.builders import (
     a_key,
@@ -47,12 +50,17 @@ def make_snapshot(routes, key=None):
     return replace(snapshot, ingress_keys={key.name: key} if key else {})
 
 
-def describe_state(snapshot, loaded, error="", state=AttemptState.RUNNING):
-    """Return the causes for shop/web, given the proxy's report."""
+def observe(loaded, error="", state=AttemptState.RUNNING):
+    """Return what the leader knows, given the proxy's report."""
     routes = loaded and {a_key(): loaded}
     node = NodeObservation(NodeCondition.READY, 0.0, routes=routes, ingress_error=error)
     attempts = {PROXY_TASK.task_id: AttemptReport(PROXY_TASK.task_id, 1, state)}
-    observed = ObservedState({node_id(1): node}, attempts)
+    return ObservedState({node_id(1): node}, attempts)
+
+
+def describe_state(snapshot, *report):
+    """Return the causes for shop/web."""
+    observed = observe(*report)
     return describe_unconfirmed_routes(snapshot, observed, TaskIndex(snapshot), a_key())
 
 
@@ -70,6 +78,18 @@ def test_rejected_routes_are_final():
     assert describe(CLOSED, CLOSED, rejection="bad hash") == {
         f"{NOT_IN_FORCE}, whose proxy rejects them: bad hash": True
     }
+
+
+def test_rejected_routes_block_their_service_and_are_a_problem():
+    """So `dray up` fails at once, and `dray status --check` later."""
+    snapshot = make_snapshot(CLOSED)
+    observed = observe(LoadedRoutes(a_key(), digest_routes(CLOSED), "bad hash"))
+    state = ClusterState(snapshot, TaskIndex(snapshot), LeaderState(observed))
+    assert state.service_view(snapshot.services[a_key()]).blocked_reason.endswith("bad hash")
+    messages = {
+        item.topic: item.problem.message for item in list_service_symptoms(state, a_key(), {})
+    }
+    assert messages["route"].endswith("bad hash")
 
 
 def test_a_certificate_from_a_secret_is_part_of_the_routes(monkeypatch):
