@@ -12,7 +12,6 @@ from typing import Final, TypeAlias
 
 from dray.client import Client, Write
 from dray.clock import Clock
-from dray.deploy.images.revert_check import check_service_revert
 from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.answers.cluster_objects import StoredProject
 from dray.docker_api.core.changes import (
@@ -171,7 +170,6 @@ class WriteHandlers:
                 "its last update was already rolled back",
                 hint=f"`dray history {project}/{name}` lists older revisions",
             )
-        await check_service_revert(client, project, name)
         await client.revert_service(project, name, write=Write(if_revision=latest.record.revision))
 
     async def _try_update_service(

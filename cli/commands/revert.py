@@ -9,7 +9,6 @@ from dray.cli.command_line.arguments import add_format_flag, add_wait_flags, par
 from dray.cli.command_line.targets import add_project_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.views import RevertProjectDataResponse, RevertProjectResponse
@@ -62,13 +61,10 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
     from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait
-    from dray.deploy.images.revert_check import check_service_revert
 
     name = parse_target(args.service, args, context, has_slot=False)
     async with open_client(context) as client:
-        target = (name.project, name.service, args.revision)
-        await check_service_revert(client, *target)
-        reply = await client.revert_service(*target)
+        reply = await client.revert_service(name.project, name.service, args.revision)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
         return await report_changes_and_wait(client, context, args, name.project, view)
@@ -81,8 +77,6 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
     from dray.cli.storage.snapshots import revert_with_data
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait
-    from dray.client import Write
-    from dray.deploy.images.revert_check import require_built_images
 
     project = project_from_flags(args, context)
     if not project:
@@ -92,11 +86,6 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
             "undoes the last `dray up`",
         )
     async with open_client(context) as client:
-        try:
-            planned = (await client.revert_project(project, Write(dry_run=True))).services
-        except FailedPrecondition:  # the revert itself reports it, unless it changes only data
-            planned = ()
-        await require_built_images(client, project, planned)
         reply: RevertProjectResponse | RevertProjectDataResponse
         if args.with_data:
             reply = await revert_with_data(

@@ -39,7 +39,6 @@ from dray.cli.ui.core.usage import service_key
 from dray.cli.wait.drained import predict_drain_problems
 from dray.client import Write
 from dray.cluster.revisions import may_have_served_traffic
-from dray.deploy.images.revert_check import require_built_images
 from dray.errors import FailedPrecondition
 from dray.model import Availability
 from dray.views import StorageRemoval
@@ -121,7 +120,6 @@ async def preview_change(
 async def _preview_revert(change: RevertService, client: Client) -> Confirmation:
     project, service = change.service.project, change.service.service
     reply = await client.revert_service(project, service, change.revision, _DRY_RUN)
-    await require_built_images(client, project, [reply.service] if reply.service else [])
     kept = (await client.list_revisions(project, service)).revisions
     is_proven = all(
         may_have_served_traffic(record, kept)

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
         RestartExplanation,
         Rollout,
         Service,
+        Task,
     )
 
 _TWO_ETCD_MEMBERS_WARNING = (
@@ -242,6 +243,7 @@ class ExplainView:
             lines += [f"    {node.node}: {'; '.join(node.reasons)}" for node in explanation.nodes]
         for restarting in self.reply.restarting:
             lines += _restart_lines(restarting)
+        lines += map(_format_replaced_task, self.reply.replaced)
         if service is not None:
             printed = "\n".join(lines)
             printed += "".join(
@@ -275,6 +277,15 @@ class ExplainView:
             "rollout": rollout_to_json(service.rollout) if service else None,
             "pending": pending_to_json(self.reply.pending),
             "job": None if self.reply.job is None else job_to_json(self.reply.job),
+            "replaced": [
+                {
+                    "slot": task.slot.slot,
+                    "task_id": task.task_id,
+                    "node": task.node_name,
+                    "reason": task.reason,
+                }
+                for task in self.reply.replaced
+            ],
             "restarting": [
                 {
                     "slot": restart.slot.slot,
@@ -295,6 +306,12 @@ class ExplainView:
                 for restart in self.reply.restarting
             ],
         }
+
+
+def _format_replaced_task(task: Task) -> str:
+    name, node = f"{task.slot.service}.{task.slot.slot}", task.node_name or "a removed node"
+    when = f" at {format_timestamp(task.observed.since_unix_s)}" if task.observed else ""
+    return f"an earlier {name} on {node} stopped{when}: {task.reason}"
 
 
 def _restart_lines(restarting: RestartExplanation) -> list[str]:

@@ -330,7 +330,8 @@ def _build_deploy_section(spec: Json, task: Json) -> Json:
             "restart_policy": _convert_restart_policy(
                 get_object(task, "RestartPolicy"), get_object(spec, "Mode")
             ),
-            "update_config": _convert_update_config(get_object(spec, "UpdateConfig")),
+            "update_config": {"failure_action": "pause"}  # Swarm's default, not dray's
+            | _convert_update_config(get_object(spec, "UpdateConfig")),
             "rollback_config": _convert_update_config(get_object(spec, "RollbackConfig")),
         }
     )

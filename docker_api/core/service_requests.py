@@ -218,7 +218,9 @@ def apply_service_changes(
     service = flag_file_templates(_merge_changes(current, reported.service, wanted.service), names)
     if service.task.container.image.reference != current.task.container.image.reference:
         service = dataclasses.replace(service, image_pin=None)
-    project = dataclasses.replace(wanted.project, services=(service,))
+    update = dataclasses.replace(service.update, prefers_rollback=False)  # the API reports "pause"
+    services = (dataclasses.replace(service, update=update),)
+    project = dataclasses.replace(wanted.project, services=services)
     return dataclasses.replace(wanted, project=project)
 
 

@@ -15,6 +15,7 @@ from typing import Any, Final, TypeAlias
 from dray.model import (
     GLOBAL_KINDS,
     GPU_MILLIS_WHOLE,
+    JOB_KINDS,
     Affinity,
     BackupPolicy,
     BlkioLimits,
@@ -351,6 +352,8 @@ def _export_deploy(service: ServiceSpec) -> _Config:
     ]
     # Always written: its default depends on the rest of the file.
     condition = {"condition": _export_value(restart.condition)}
+    may_roll_back = service.update.prefers_rollback or service.mode.kind in JOB_KINDS
+    pause = {} if may_roll_back else {"failure_action": "pause"}
     deploy = {
         "mode": _export_value(mode.kind),
         "replicas": None if mode.kind in GLOBAL_KINDS else mode.replicas,
@@ -365,14 +368,14 @@ def _export_deploy(service: ServiceSpec) -> _Config:
         ),
         "resources": _export_resources(service.task),
         "restart_policy": _hyphenate_enum_values(condition | _export_fields(restart), "condition"),
-        "update_config": _export_update_policy(service.update),
+        "update_config": pause | _export_update_policy(service.update),
         "rollback_config": _export_update_policy(service.rollback),
     }
     return _hyphenate_enum_values(_drop_empty(deploy), "mode")
 
 
 def _export_update_policy(policy: UpdatePolicy) -> _Config:
-    return _hyphenate_enum_values(_export_fields(policy), "order")
+    return _hyphenate_enum_values(_export_fields(policy, "prefers_rollback"), "order")
 
 
 def _export_resources(task: TaskTemplate) -> _Config:

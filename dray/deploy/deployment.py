@@ -19,7 +19,6 @@ from dray.deploy.backup_notes import list_backup_notes
 from dray.deploy.existing_volumes import check_existing_compose_volumes
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_command import order_builds_by_dependency
-from dray.deploy.images.full_disks import refuse_stops_on_full_nodes
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
@@ -190,7 +189,7 @@ class Deployment:
         if not options.dry_run:  # these fail before anything is changed
             await check_existing_compose_volumes(client, project)
             if self._built_images:
-                full_nodes = await send_images(
+                await send_images(
                     client,
                     self._built_images,
                     output.err,
@@ -198,7 +197,6 @@ class Deployment:
                     deployed=self._deployed,
                     is_color=output.is_color,
                 )
-                await refuse_stops_on_full_nodes(client, project, full_nodes)
             await prepull_images(client, output, project, credentials)
         return await retry_after_removal(
             client,

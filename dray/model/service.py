@@ -9,7 +9,7 @@ container.
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.model.container import ContainerSpec, ImageOptions, ImagePin, PullPolicy
@@ -138,6 +138,8 @@ class UpdatePolicy:
         monitor_s: How long after its start a task's failure counts, seconds.
         failure_ratio_max: Share of failed tasks that is tolerated, 0 to 1.
         order: Stop first or start first.
+        prefers_rollback: The Compose file has no `failure_action`, so a service without data is
+            rolled back instead of paused. Not compared: it alone makes no new revision.
     """
 
     parallelism: int = 1
@@ -146,6 +148,7 @@ class UpdatePolicy:
     monitor_s: float = 5.0
     failure_ratio_max: float = 0.0
     order: UpdateOrder = UpdateOrder.STOP_FIRST
+    prefers_rollback: bool = field(default=False, compare=False)
 
 
 class ConstraintOp(enum.Enum):

@@ -11,6 +11,7 @@ from dray.views.jobs import Job
 from dray.views.projects import PendingExplanation, Service
 from dray.views.scaling import ServiceScaling
 from dray.views.streams import LogLine
+from dray.views.tasks import Task
 
 __all__ = ["ExplainServiceResponse", "RestartExplanation"]
 
@@ -45,6 +46,7 @@ class ExplainServiceResponse:
         restarting: Slots whose tasks do not stay up.
         scaling: How it is scaled automatically; None: it is not.
         job: Its runs. None: it is not a job and has no manual runs.
+        replaced: The tasks that this leader has stopped last, with the reasons; newest first.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -53,3 +55,4 @@ class ExplainServiceResponse:
     restarting: tuple[RestartExplanation, ...] = ()
     scaling: ServiceScaling | None = None
     job: Job | None = None
+    replaced: tuple[Task, ...] = ()

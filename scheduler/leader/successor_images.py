@@ -3,28 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Mapping, Set
+from dataclasses import replace
 from typing import Final
 
-from dray.cluster.node_messages import OpenRelay
-from dray.errors import DrayError, ErrorCode, NotFound, ResourceExhausted
-from dray.images import abbreviate_digests, is_sent
+from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
+from dray.errors import (
+    DrayError,
+    ErrorCode,
+    NotFound,
+    PermissionDenied,
+    ResourceExhausted,
+    Unavailable,
+)
+from dray.images import DISK_FULL_KEY, abbreviate_digests, is_sent
 from dray.model import NodeCondition, PullPolicy, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment
 from dray.scheduler.nodes.core.image_sources import list_image_sources
+from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
 from dray.scheduler.volumes.core.groups import ServiceImage
 from dray.scheduler.volumes.images import ImagePuller
-from dray.views import ImageInfo, ImageLookup, ImageQuery
+from dray.views import ImageIdentity, ImageLayers, ImageLookup
 
 __all__ = ["SuccessorImages"]
 
 CHECK_TTL_S: Final = 15.0  # an image may be pruned, and a registry may come back
 CONCURRENT_PULLS_MAX: Final = 4  # of one project, so that a slow registry delays no other
-QUERY_TIMEOUT_S: Final = 10.0
+_FULL_DISK_KEYS: Final = frozenset({"image", DISK_FULL_KEY})  # other limits have the same code
 
 
 class SuccessorImages:
@@ -40,6 +48,7 @@ class SuccessorImages:
         self._environment = environment
         logins = ProjectContentStore(environment).read_credentials
         self._puller = ImagePuller(environment.relays, logins)
+        self._copier = ImageCopier(environment.relays)
         self._needs: dict[ImageNeed, None] = {}  # oldest first
         self._running: dict[ImageNeed, asyncio.Task[None]] = {}
         self._pulling: set[ImageNeed] = set()
@@ -113,54 +122,84 @@ class SuccessorImages:
         name = image.reference.partition("@")[0]
         lookups = [ImageLookup(n, platform=image.platform) for n in record.local_image_names]
         try:
-            if await self._has_any(need.node_id, lookups):
+            if await self._puller.find_image_id(need.node_id, lookups):
                 return ImageCheck()
-            if is_local_only or is_sent(image.reference):
-                raise NotFound("it is not on the node")
-            await self._puller.pull_one(
-                need.node_id,
-                ServiceImage(
-                    record.project, image.reference, image.platform, record.has_project_image
-                ),
-            )
+            if is_local_only:
+                raise NotFound("it is not on the node", context={"image": name})
+            await self._fetch(need.node_id, record)
         except DrayError as error:
-            can_copy = not is_local_only and not isinstance(error, ResourceExhausted)
-            if error.code is ErrorCode.UNIMPLEMENTED or (  # a node of an older release
-                can_copy and await self._is_on_peer(need.node_id, record)
-            ):
+            if error.code is ErrorCode.UNIMPLEMENTED:  # a node of an older release
                 return ImageCheck()
-            # A built image may be on a node that is down.
-            is_missing = isinstance(error, NotFound) and "image" in error.context
-            return ImageCheck(
-                f"cannot pull {name}: {abbreviate_digests(error.message)}", is_missing
+            # Errors of the relay, such as a lost node, do not name the image.
+            is_refused = isinstance(error, NotFound | PermissionDenied) and "image" in error.context
+            is_full = isinstance(error, ResourceExhausted) and not _FULL_DISK_KEYS.isdisjoint(
+                error.context
             )
+            failure = f"cannot pull {name}: {abbreviate_digests(error.message)}"
+            return ImageCheck(failure, is_refused or is_full)
         return ImageCheck()
 
-    async def _is_on_peer(self, node_id: NodeId, record: ServiceRecord) -> bool:
+    async def _fetch(self, node_id: NodeId, record: ServiceRecord) -> None:
+        """Bring an image to a node. One from a registry may also stay on a peer until it is needed.
+
+        Raises:
+            DrayError: Neither its registry nor another node can provide it.
+        """
+        image, project = record.spec.pinned_image, record.project
+        if not is_sent(image.reference):
+            wanted = ServiceImage(
+                project, image.reference, image.platform, record.has_project_image
+            )
+            try:
+                await self._puller.pull_one(node_id, wanted)
+            except DrayError as error:
+                if isinstance(error, ResourceExhausted) or not await self._find_peer(
+                    node_id, record
+                ):
+                    raise
+            return
+        if (source := await self._find_peer(node_id, record)) is None:
+            raise NotFound(
+                "no ready node has this built image; deploy it again with `dray up --build`",
+                context={"image": image.reference},
+            )
+        peer, lookup = source
+        identity = ImageIdentity(image.reference, lookup.image_id, ImageLayers())
+        request = (
+            OpenRelay(project_images=ProjectImageRequest(project, load=identity))
+            if record.has_project_image
+            else OpenRelay(load_image=identity)
+        )
+        await self._copier.copy_to_node(node_id, request, [(peer, lookup)])
+
+    async def _find_peer(
+        self, node_id: NodeId, record: ServiceRecord
+    ) -> tuple[NodeId, ImageLookup] | None:
+        """Return another node that has an image, and its id there.
+
+        Raises:
+            Unavailable: None was found, but some could not be asked.
+        """
         state = self._environment.leadership.leader_state()
-        if state is None:
-            return False
+        snapshot, nodes = self._environment.mirror.snapshot, state.observed.nodes if state else {}
         platforms = {
             peer: node.info.platform
-            for peer, node in state.observed.nodes.items()
+            for peer, node in nodes.items()
             if node.condition is NodeCondition.READY and node.info is not None
         }
-        if node_id not in platforms:
-            return False
-        snapshot, attempts = self._environment.mirror.snapshot, state.observed.attempts
+        if state is None or node_id not in platforms:
+            raise Unavailable("the node is not ready")
+        is_complete = all(
+            peer in nodes and nodes[peer].condition is not NodeCondition.UNKNOWN
+            for peer in snapshot.nodes
+        )
+        attempts = state.observed.attempts
         for peer, lookup in list_image_sources(snapshot, attempts, platforms, node_id, record):
-            with contextlib.suppress(DrayError):
-                if await self._has_any(peer, [lookup]):
-                    return True
-        return False
-
-    async def _has_any(self, node_id: NodeId, lookups: Sequence[ImageLookup]) -> bool:
-        request = OpenRelay(inspect_images=ImageQuery(tuple(lookups)))
-        with contextlib.suppress(TimeoutError):
-            async with (
-                asyncio.timeout(QUERY_TIMEOUT_S),
-                self._environment.relays.open(node_id, request) as relay,
-            ):
-                infos = [info async for info in relay.output() if isinstance(info, ImageInfo)]
-                return any(info.image_id for info in infos)
-        return False
+            try:
+                if image_id := await self._puller.find_image_id(peer, [lookup]):
+                    return peer, replace(lookup, image_id=image_id)
+            except DrayError as error:
+                is_complete &= error.code is ErrorCode.UNIMPLEMENTED
+        if not is_complete:
+            raise Unavailable("a node that may have it does not respond")
+        return None

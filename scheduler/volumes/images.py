@@ -1,9 +1,9 @@
-"""Has a node pull the images of a group's services before it may have to start them."""
+"""Looks for the images of services on a node, and pulls them, before it has to start them."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeAlias
 
 from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
@@ -12,11 +12,12 @@ from dray.images import abbreviate_digests, registry_of
 from dray.names import NodeId
 from dray.scheduler.api.core.interfaces import RelayBroker
 from dray.scheduler.volumes.core.groups import ServiceImage
-from dray.views import ImageFetch
+from dray.views import ImageFetch, ImageInfo, ImageLookup, ImageQuery
 
 __all__ = ["CredentialReader", "ImagePuller"]
 
 PULL_TIMEOUT_S: Final = 1_800.0
+QUERY_TIMEOUT_S: Final = 10.0
 
 CredentialReader: TypeAlias = Callable[[str, str], Awaitable[bytes]]
 """Returns a project's login for a registry; empty: it has none."""
@@ -63,3 +64,20 @@ class ImagePuller:
                     pass
         except TimeoutError:
             raise DeadlineExceeded(f"it took more than {PULL_TIMEOUT_S:g} s") from None
+
+    async def find_image_id(self, node_id: NodeId, lookups: Sequence[ImageLookup]) -> str:
+        """Return the id of one of these images on a node; empty: it has none of them.
+
+        Raises:
+            DrayError: The node could not be asked.
+        """
+        request = OpenRelay(inspect_images=ImageQuery(tuple(lookups)))
+        try:
+            async with (
+                asyncio.timeout(QUERY_TIMEOUT_S),
+                self._relays.open(node_id, request) as relay,
+            ):
+                infos = [info async for info in relay.output() if isinstance(info, ImageInfo)]
+        except TimeoutError:
+            raise DeadlineExceeded(f"no response within {QUERY_TIMEOUT_S:g} s") from None
+        return next((info.image_id for info in infos if info.image_id), "")

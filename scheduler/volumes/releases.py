@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
-from dray.errors import DrayError, Unavailable
-from dray.model import EventKind, EventLevel
+from dray.errors import DrayError, FailedPrecondition, Unavailable
+from dray.images import is_sent
+from dray.model import EventKind, EventLevel, ServiceKey
 from dray.names import NodeId
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.store.core.keys import project_key
@@ -18,12 +19,13 @@ from dray.scheduler.volumes.core.groups import VolumeGroup
 from dray.scheduler.volumes.core.nodes import ClusterView
 from dray.scheduler.volumes.core.snapshots import RELEASE_PREFIX, find_in_report
 from dray.scheduler.volumes.term import Term
-from dray.views import SnapshotProjectResponse
+from dray.views import ImageLookup, ServiceChange, SnapshotProjectResponse
 
 __all__ = [
     "FOLLOW_UP_TIMEOUT_S",
     "SNAPSHOT_TIMEOUT_S",
     "inspect_groups",
+    "require_built_images",
     "snapshot_project",
 ]
 
@@ -103,3 +105,37 @@ async def inspect_groups(term: Term, groups: Sequence[VolumeGroup]) -> dict[Node
         command = ReplicaCommand(ReplicaAction.INSPECT, volumes)
         reports[node_id] = await term.execute(node_id, command, _INSPECT_TIMEOUT_S)
     return reports
+
+
+async def require_built_images(term: Term, project: str, changes: Sequence[ServiceChange]) -> None:
+    """Refuse a revert with data to a built image that is gone: it could not be rolled back.
+
+    A revert is often urgent, so it goes ahead if a node that may have the image does not respond.
+
+    Raises:
+        FailedPrecondition: Every connected node has responded that it lacks an image.
+    """
+    view = term.view()
+    restored = {
+        (ServiceKey(project, service.service), change.after)
+        for service in changes
+        for change in service.changes
+        if change.path == "image" and is_sent(change.after)
+    }
+    names = {
+        (key, reference): record.local_image_names
+        for record in view.snapshot.revisions.values()
+        for key, reference in restored
+        if key == ServiceKey(record.project, record.spec.name)
+        and record.spec.task.container.image.reference == reference
+    }
+    nodes = list(filter(view.is_connected, view.snapshot.nodes))
+    for (key, reference), local_names in sorted(names.items()):
+        lookups = list(map(ImageLookup, local_names))
+        queries = (term.images.find_image_id(node_id, lookups) for node_id in nodes)
+        if not any(await asyncio.gather(*queries, return_exceptions=True)):
+            raise FailedPrecondition(
+                f"no ready node has {reference}, the built image of {project}/{key.service}; "
+                "nothing was changed",
+                hint="check out that release's source and run `dray up --build`",
+            )

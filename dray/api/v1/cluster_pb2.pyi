@@ -3907,6 +3907,7 @@ class ExplainServiceResponse(_message.Message):
     RESTARTING_FIELD_NUMBER: _builtins.int
     SCALING_FIELD_NUMBER: _builtins.int
     JOB_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """Who answers."""
@@ -3931,6 +3932,10 @@ class ExplainServiceResponse(_message.Message):
     def job(self) -> Global___Job:
         """Its runs. Absent: it is no job, and nobody ran it by hand."""
 
+    @_builtins.property
+    def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Task]:
+        """The tasks that this leader has stopped last, with the reasons; newest first."""
+
     def __init__(
         self,
         *,
@@ -3940,10 +3945,11 @@ class ExplainServiceResponse(_message.Message):
         restarting: _abc.Iterable[Global___RestartExplanation] | None = ...,
         scaling: Global___ServiceScaling | None = ...,
         job: Global___Job | None = ...,
+        replaced: _abc.Iterable[Global___Task] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "job", b"job", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "job", b"job", "pending", b"pending", "restarting", b"restarting", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "job", b"job", "pending", b"pending", "replaced", b"replaced", "restarting", b"restarting", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2601,6 +2601,7 @@ class UpdatePolicy(_message.Message):
     MONITOR_S_FIELD_NUMBER: _builtins.int
     FAILURE_RATIO_MAX_FIELD_NUMBER: _builtins.int
     ORDER_FIELD_NUMBER: _builtins.int
+    PREFERS_ROLLBACK_FIELD_NUMBER: _builtins.int
     parallelism: _builtins.int
     """Tasks replaced at once; 0: all. Absent: 1."""
     delay_s: _builtins.float
@@ -2613,6 +2614,10 @@ class UpdatePolicy(_message.Message):
     """Share of failed tasks that is borne, 0 to 1."""
     order: Global___UpdateOrder.ValueType
     """Stop first or start first. Absent: STOP_FIRST."""
+    prefers_rollback: _builtins.bool
+    """The Compose file has no `failure_action`, so a service without data is rolled back instead of
+    paused. It alone makes no new revision.
+    """
     def __init__(
         self,
         *,
@@ -2622,10 +2627,11 @@ class UpdatePolicy(_message.Message):
         monitor_s: _builtins.float | None = ...,
         failure_ratio_max: _builtins.float = ...,
         order: Global___UpdateOrder.ValueType = ...,
+        prefers_rollback: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_monitor_s", b"_monitor_s", "_parallelism", b"_parallelism", "monitor_s", b"monitor_s", "parallelism", b"parallelism"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_monitor_s", b"_monitor_s", "_parallelism", b"_parallelism", "delay_s", b"delay_s", "failure_action", b"failure_action", "failure_ratio_max", b"failure_ratio_max", "monitor_s", b"monitor_s", "order", b"order", "parallelism", b"parallelism"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_monitor_s", b"_monitor_s", "_parallelism", b"_parallelism", "delay_s", b"delay_s", "failure_action", b"failure_action", "failure_ratio_max", b"failure_ratio_max", "monitor_s", b"monitor_s", "order", b"order", "parallelism", b"parallelism", "prefers_rollback", b"prefers_rollback"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__monitor_s: _TypeAlias = _typing.Literal["monitor_s"]  # noqa: Y015
     _WhichOneofArgType__monitor_s: _TypeAlias = _typing.Literal["_monitor_s", b"_monitor_s"]  # noqa: Y015

@@ -12,6 +12,7 @@ import hashlib
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, Final
 
 from dray.compose.changes.effects import TaskImpact, find_change_rule
@@ -388,7 +389,7 @@ def _diff_values(
     if old == new:
         return
     if dataclasses.is_dataclass(old) and type(old) is type(new):
-        for model_field in dataclasses.fields(old):
+        for model_field in filter(attrgetter("compare"), dataclasses.fields(old)):
             below = f"{field}.{model_field.name}".lstrip(".")
             yield from _diff_values(
                 getattr(old, model_field.name), getattr(new, model_field.name), below, words

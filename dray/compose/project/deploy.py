@@ -303,8 +303,8 @@ def _parse_legacy_restart(cursor: ConfigCursor) -> RestartPolicy | None:
 
 
 def convert_update_policy(cursor: ConfigCursor, *, is_rollback: bool = False) -> UpdatePolicy:
-    """Return `update_config` or `rollback_config` with Swarm's defaults."""
-    default = UpdatePolicy()
+    """Return `update_config` or `rollback_config` with its defaults."""
+    default = UpdatePolicy(prefers_rollback=not is_rollback)
     if not cursor.value:
         return default
     action = cursor.child("failure_action").as_str()
@@ -335,4 +335,5 @@ def convert_update_policy(cursor: ConfigCursor, *, is_rollback: bool = False) ->
         monitor_s=cursor.child("monitor").as_duration_s(default.monitor_s),
         failure_ratio_max=ratio if 0 <= ratio <= 1 else 0.0,
         order=_UPDATE_ORDERS.get(order, default.order),
+        prefers_rollback=default.prefers_rollback and not action,
     )

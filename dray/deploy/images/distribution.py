@@ -17,7 +17,6 @@ from dray.deploy.images.docker_client import LocalImage, save_image
 from dray.errors import DrayError, InvalidRequest, NotFound, ResourceExhausted
 from dray.image_archive import compute_chain_ids, omit_held_layers
 from dray.images import (
-    DISK_FULL_KEY,
     HELD_LAYERS_KEY,
     IMAGES_PER_QUERY_MAX,
     LAYERS_MAX,
@@ -77,11 +76,8 @@ class ImageDistribution:
         self._holders: list[str] = []
         self._errors: dict[str, DrayError] = {}  # by node
 
-    async def run(self, nodes: Sequence[Node]) -> set[str]:
+    async def run(self, nodes: Sequence[Node]) -> None:
         """Send the image to the nodes that lack it, and warn about each that it does not reach.
-
-        Returns:
-            The nodes whose disk is too full for it.
 
         Raises:
             DrayError: No node has it.
@@ -106,7 +102,6 @@ class ImageDistribution:
                 f"warning: only {self._holders[0]} has {self._reference}; "
                 "if that node is lost, run `dray up` again"
             )
-        return {node for node, error in self._errors.items() if DISK_FULL_KEY in error.context}
 
     async def _run_on_nodes(
         self, nodes: Iterable[str], step: Callable[[str], Awaitable[None]], concurrency: int

@@ -83,7 +83,7 @@ async def send_images(
     project: str = "",
     deployed: ProjectSpec | None = None,
     is_color: bool = True,
-) -> dict[str, set[str]]:
+) -> None:
     """Get images to all reachable nodes that lack them.
 
     Args:
@@ -94,9 +94,6 @@ async def send_images(
         deployed: That project as it runs; its images may share layers with the new ones.
         is_color: Whether a terminal gets colours.
 
-    Returns:
-        The nodes whose disk is too full for an image, by its reference.
-
     Raises:
         DrayError: An image reached no node, or no node is reachable.
     """
@@ -106,13 +103,11 @@ async def send_images(
     previous = (
         [spec.task.container.image.reference for spec in deployed.services] if deployed else []
     )
-    full_nodes = {}
     with TransferDisplay(err, is_color=is_color) as progress:
         for reference, image in images.items():  # in turn, so that each reuses the others' layers
             related = select_related_images(reference, [*previous, *images])
             distribution = ImageDistribution(client, project, reference, image, related, progress)
-            full_nodes[reference] = await distribution.run(nodes)
-    return full_nodes
+            await distribution.run(nodes)
 
 
 async def _wait_for_reachable_nodes(client: Client) -> list[Node]:

@@ -1,8 +1,8 @@
-"""Pulls new images on the nodes before `dray up` stops anything.
+"""Pulls new images before a project is stored, to show their progress and to fail early.
 
-The nodes that run a service pull its new image first. An image that none of them can pull, because
-of a misspelt tag or an unreachable registry, fails the command and stops no container. A node that
-cannot be reached is skipped; it pulls when a task starts.
+An image that no node of its service can pull, because of a misspelt tag or an unreachable registry,
+fails the command before any service has changed. The safety of running tasks does not depend on
+this: the scheduler's stop gate waits for each image.
 """
 
 from __future__ import annotations
@@ -13,9 +13,8 @@ from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from dray.deploy.images.full_disks import refuse_stops_on_full_nodes
 from dray.deploy.images.transfers import TransferDisplay
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, ResourceExhausted
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.images import abbreviate_digests, is_sent, registry_of
 from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.views import ImageFetch, SlotState
@@ -73,23 +72,19 @@ async def prepull_images(
 
     Raises:
         FailedPrecondition: No node could get an image.
-        ResourceExhausted: A task would stop on a node whose disk is too full for the image.
     """
     pending_pulls = await _find_pending_pulls(client, project, credentials)
     if not pending_pulls:
         return
     timeout_s = timeout_s or PREPULL_TIMEOUT_S
     semaphore = asyncio.Semaphore(CONCURRENT_PULLS_MAX)
-    full_nodes: dict[str, set[str]] = {}
 
     async def fetch(pull: _PendingPull) -> None:
         async with semaphore:
             for first in range(0, len(pull.nodes), CONCURRENT_PULLS_MAX):
                 nodes = pull.nodes[first : first + CONCURRENT_PULLS_MAX]
                 batch = _PullBatch(client, progress, project.name, pull, nodes)
-                has_any = await batch.pull_on_nodes()
-                full_nodes.setdefault(pull.image.reference, set()).update(batch.full_nodes)
-                if not has_any:
+                if not await batch.pull_on_nodes():
                     return  # the other nodes would fail the same way
 
     with TransferDisplay(output.err, is_color=output.is_color) as progress:
@@ -99,7 +94,6 @@ async def prepull_images(
         except TimeoutError:
             text = f"new images are still being pulled after {timeout_s:g} s; continuing"
             progress.print_line(f"dray: warning: {text}")
-    await refuse_stops_on_full_nodes(client, project, full_nodes)
 
 
 async def _find_pending_pulls(
@@ -168,7 +162,6 @@ class _PullBatch:
         self._nodes = nodes
         self._pulling_nodes: set[str] = set()
         self._pull_errors: list[str] = []
-        self.full_nodes: set[str] = set()
 
     async def pull_on_nodes(self) -> bool:
         """Have all of them fetch it; return whether any has it now.
@@ -205,8 +198,6 @@ class _PullBatch:
             if error.context.get("image") == image.reference:
                 reason = abbreviate_digests(error.message)
                 self._pull_errors.append(f"{node} cannot pull {name}: {reason}")
-                if isinstance(error, ResourceExhausted):
-                    self.full_nodes.add(node)
             elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
                 text = f"{node} could not pull {name} in advance: {error.message}"
                 progress.print_line(f"dray: warning: {text}")

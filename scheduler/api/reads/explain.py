@@ -31,6 +31,7 @@ LOG_LINES_DEFAULT: Final = 10
 LOG_LINES_MAX: Final = 100
 LOG_TIMEOUT_S: Final = 1.5  # for the log tails; the rest is reported without them
 LISTED_ATTEMPTS_MAX: Final = 10
+REPLACED_TASKS_MAX: Final = 3
 RESTARTING_TASKS_MAX: Final = 10  # tasks whose logs are read
 _FAILING_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
 
@@ -66,12 +67,14 @@ class ExplainHandler:
         restarting = await asyncio.gather(
             *(self._explain_restart(state, task, wanted) for task in troubled)
         )
+        replaced = state.leader_state.replaced_tasks.get(key, ()) if state.leader_state else ()
         reply = ExplainServiceResponse(
             service=service,
             pending=pending,
             restarting=tuple(restarting),
             scaling=state.leader_state.scaling.get(key) if state.leader_state else None,
             job=await asyncio.to_thread(job_view, state, key),
+            replaced=replaced[:REPLACED_TASKS_MAX],
         )
         problems = "\n".join(service.problems)
         warnings = (

@@ -66,6 +66,7 @@ class ActionReason(enum.Enum):
     NODE_UNSUITABLE = "node no longer fits"
     STALE_DATA = "its copy of a volume was replaced"
     VOLUME_HELD = "its volume is being moved, converted or reverted"
+    MEMBER_VOLUME_MOVED = "its own volume is being moved or converted"
     JOB_DONE = "job done"
     ROLLED_BACK = "rolled back"
     ENDED = "task ended"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -16,6 +16,7 @@ from dray.model import (
     ServiceKey,
     ServiceRevision,
 )
+from dray.model.project import has_data
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, SlotRolloutStatus
@@ -54,17 +55,35 @@ def rollout_status_by_slot(
     )
     views = {number: status_of(held.get(number, [])) for number in wanted}
     for need, check in (context.observed.image_checks or {}).items():
-        if check.is_missing and (need.service, need.revision) == (key, target):
-            reason = f"{context.node_name(need.node_id)} {check.failure}"
-            return {number: _reject_successor(view, reason) for number, view in views.items()}
+        if check.is_final and (need.service, need.revision) == (key, target):
+            return _fail_waiting_slots(views, f"{context.node_name(need.node_id)} {check.failure}")
     return views
 
 
-def _reject_successor(view: SlotRolloutStatus, reason: str) -> SlotRolloutStatus:
-    """Return a slot as if the task that the stop gate waits for had been rejected."""
-    if view.has_new_task or view.old_revision is None:
-        return view
-    return replace(view, has_failed=True, failure_reason=reason, was_rejected_by_engine=True)
+def _fail_waiting_slots(
+    views: Mapping[int, SlotRolloutStatus], reason: str
+) -> dict[int, SlotRolloutStatus]:
+    """Return the slots after their image has proved unobtainable.
+
+    Before the first replacement a rollback changes nothing, so it happens whatever the policy says.
+    """
+    is_untouched = not any(view.has_new_task for view in views.values())
+    return {
+        number: view
+        if view.has_new_task or view.old_revision is None
+        else replace(
+            view, has_failed=True, failure_reason=reason, was_rejected_by_engine=is_untouched
+        )
+        for number, view in views.items()
+    }
+
+
+def _has_slot_data(context: PlanningContext, item: AssignedTask) -> bool:
+    """Return whether a task has named volumes, directories of its host or anonymous volumes."""
+    slot, node = item.task.slot, context.node_observation(item.node_id)
+    record = context.snapshot.service_revision(slot.service_key, item.task.service_revision)
+    has_mounts = record is None or has_data(record.spec.task.container)
+    return has_mounts or (node is not None and slot in node.anonymous_volumes)
 
 
 def _rollout_status_of_slot(
@@ -107,6 +126,7 @@ def _rollout_status_of_slot(
             attempt.state is AttemptState.RUNNING and attempt.health is Health.NONE
             for attempt in attempts
         ),
+        has_data=any(_has_slot_data(context, item) for item in new),
     )
 
 

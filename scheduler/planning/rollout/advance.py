@@ -12,7 +12,8 @@ assignments each time, so a partly committed step is ordinary input to the next 
 - Slots that are broken and use up the disruption budget go first: the others wait for them.
 - A new task that fails within `monitor_s` after its batch settled counts as a failure. When more
   than `failure_ratio_max` of all slots have failed: PAUSE stops the rollout, CONTINUE ignores it,
-  ROLLBACK restores the old revision by the rules of `rollback`.
+  ROLLBACK restores the old revision by the rules of `rollback`. A file that names no action gets
+  ROLLBACK, unless a new task has data, which the new revision may have converted.
 - If the engine refuses to create a new task, the task can never run: the old revision is restored
   whatever the policy says, if that is possible.
 - A canary update first shifts traffic in steps (`canary`). A failure in that phase rolls it back,
@@ -67,6 +68,7 @@ class SlotRolloutStatus:
         was_rejected_by_engine: The engine refused to create it.
         needs_repair: Its old task is broken, and counts against a disruption budget.
         lacks_health_check: Its new task runs without a health check.
+        has_data: Its new task may have written to a volume or a directory of its host.
     """
 
     old_revision: ServiceRevision | None = None
@@ -77,6 +79,7 @@ class SlotRolloutStatus:
     was_rejected_by_engine: bool = False
     needs_repair: bool = False
     lacks_health_check: bool = False
+    has_data: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,11 +179,9 @@ def _advance_rolling_update(
     """Apply the failure policy if too many new tasks have failed; otherwise advance the batches."""
     is_rollback = verdict.state is RolloutState.ROLLING_BACK
     policy = record.spec.rollback if is_rollback else record.spec.update
-    if (
-        verdict.canary is not None
-        and policy.failure_action is FailureAction.PAUSE
-        and not is_rollback
-    ):
+    is_stateless = policy.prefers_rollback and not any(view.has_data for view in slots.values())
+    may_roll_back = not is_rollback and policy.failure_action is FailureAction.PAUSE
+    if may_roll_back and (is_stateless or verdict.canary is not None):
         policy = replace(policy, failure_action=FailureAction.ROLLBACK)
     verdict = _with_failed_slots(verdict, slots)
     failed_views = [slots[number] for number in verdict.failed_slots if number in slots]

@@ -129,7 +129,8 @@ def task_action_events(
             case _:
                 assert_never(action)
         reason = action.reason.value
-        fields = (("task_id", action.task_id),)
+        task_id = action.old_task_id if isinstance(action, MoveTask) and not added else None
+        fields = (("task_id", task_id or action.task_id),)
         yield EventDraft(
             EventKind.TASK, EventLevel.INFO, subject, f"{message}: {reason}", reason, fields
         )

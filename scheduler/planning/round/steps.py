@@ -14,7 +14,7 @@ How much of a move happens in one round:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import repeat, starmap
 from typing import NamedTuple, TypeAlias, assert_never
@@ -32,6 +32,7 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.planning.round.stop_gate import GateDecision
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -113,7 +114,7 @@ def needs_node(snapshot: Snapshot, observed: ObservedState, action: Action) -> b
 def build_steps(
     snapshot: Snapshot,
     observed: ObservedState,
-    actions: Iterable[Action],
+    gate: GateDecision,
     placement: PlacementResult,
     *,
     epoch: Epoch,
@@ -124,7 +125,7 @@ def build_steps(
     Args:
         snapshot: The store that the plan was made from.
         observed: The reports that it was made from.
-        actions: Its actions.
+        gate: The actions that have passed the stop gate.
         placement: The nodes of new tasks; those without a node are left for a later round.
         epoch: The leader's term, for new tasks.
         now_unix_s: Wall clock, for pins.
@@ -132,7 +133,7 @@ def build_steps(
     targets = _targets_by_slot(placement)
     steps: list[AssignmentStep] = []
     pinned: dict[VolumeKey, NodeId] = {}
-    for action in actions:
+    for action in (*gate.evictions, *gate.actions):
         match action:
             case StopTask():
                 steps.append(

@@ -7,15 +7,17 @@ A task that stops before its successor starts leaves a gap. It keeps running unt
 3. that node has the successor's image.
 
 A task that is known not to serve waits only for the second: its node restarts it, and nothing else
-could run. A displaced task waits only for the third, or a budget would outrank a priority.
+could run. A displaced task waits only for the third, or a budget would outrank a priority. One
+whose volume moves waits only for the first: that operation has checked the others.
 """
 
 from __future__ import annotations
 
+import enum
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final
+from typing import Final, assert_never
 
 from dray.model import (
     GLOBAL_KINDS,
@@ -42,20 +44,58 @@ from dray.scheduler.planning.round.evictions import eviction_stops
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["GATED_REASONS", "GateDecision", "StopGate"]
+__all__ = ["GateDecision", "StopGate", "StopKind", "classify_stop"]
 
-GATED_REASONS: Final = frozenset(
-    {
-        ActionReason.NEW_REVISION,
-        ActionReason.ROLLED_BACK,
-        ActionReason.NODE_DRAINED,
-        ActionReason.NODE_ISOLATED,
-        ActionReason.NODE_UNSUITABLE,
-        ActionReason.REBALANCED,
-    }
-)
-"""The voluntary replacements. Other stops are a user's own, repair something, or protect data."""
 _NAMED_SLOTS_MAX: Final = 3
+
+
+class StopKind(enum.Enum):
+    """Whether a stop can wait, and why not."""
+
+    REPLACEMENT = "voluntary: waits for the budget, a node and the image"
+    PREEMPTION = "voluntary: waits for the image"
+    VOLUME_MOVE = "voluntary: waits for the budget"
+    REQUESTED = "a user has asked for the stop itself"
+    REPAIR = "the task does not serve, or another one serves in its place"
+    PROTECTION = "the task would write to data that must not change"
+
+
+def classify_stop(reason: ActionReason) -> StopKind:
+    """Return how the gate treats a reason; a new one does not type-check until it is listed."""
+    match reason:
+        case (
+            ActionReason.NEW_REVISION
+            | ActionReason.ROLLED_BACK
+            | ActionReason.NODE_DRAINED
+            | ActionReason.NODE_ISOLATED
+            | ActionReason.NODE_UNSUITABLE
+            | ActionReason.REBALANCED
+            | ActionReason.CANARY_STARTED
+        ):
+            return StopKind.REPLACEMENT
+        case ActionReason.DISPLACED:
+            return StopKind.PREEMPTION
+        case ActionReason.MEMBER_VOLUME_MOVED:
+            return StopKind.VOLUME_MOVE
+        case ActionReason.SCALED_DOWN | ActionReason.SERVICE_REMOVED | ActionReason.NODE_REMOVED:
+            return StopKind.REQUESTED
+        case ActionReason.STALE_DATA | ActionReason.VOLUME_HELD:
+            return StopKind.PROTECTION
+        case (
+            ActionReason.NEW_SLOT
+            | ActionReason.NODE_DOWN
+            | ActionReason.NODE_UNREACHABLE
+            | ActionReason.ENGINE_UNAVAILABLE
+            | ActionReason.DISK_FULL
+            | ActionReason.DUPLICATE
+            | ActionReason.NOT_NEEDED
+            | ActionReason.JOB_DONE
+            | ActionReason.ENDED
+            | ActionReason.MOVE_FAILED
+        ):
+            return StopKind.REPAIR
+        case _:
+            assert_never(reason)
 
 
 @dataclass(slots=True)
@@ -98,14 +138,21 @@ class StopGate:
     def decide(self, actions: Sequence[Action], evictions: Sequence[Eviction]) -> GateDecision:
         """Return the actions and evictions that pass, and why the others wait."""
         gaps = [move for move in map(_find_gap, actions) if move and not self._is_job(move)]
-        spared = [move for move in gaps if self._claim_budget(move)]
+        held = {  # first: their operations time out, and an update does not
+            action.task_id
+            for action in actions
+            if isinstance(action, StopTask)
+            and classify_stop(action.reason) is StopKind.VOLUME_MOVE
+            and not self._claim_budget(action.slot, action.task_id)
+        }
+        spared = [move for move in gaps if self._claim_budget(move.slot, move.old_task_id)]
         targets = self._place_successors(spared)
         passed = {
             move.slot
             for move in spared
             if move.slot in targets and self._can_start(move, targets[move.slot])
         }
-        held = {move.old_task_id for move in gaps if move.slot not in passed}
+        held |= {move.old_task_id for move in gaps if move.slot not in passed}
         self._decision.actions = tuple(
             action
             for action in actions
@@ -120,22 +167,22 @@ class StopGate:
     def _is_job(self, move: MoveTask) -> bool:
         return self._snapshot.services[move.slot.service_key].spec.mode.kind in JOB_KINDS
 
-    def _claim_budget(self, move: MoveTask) -> bool:
+    def _claim_budget(self, slot: SlotKey, task_id: TaskId) -> bool:
         """Return whether a service can spare a slot, and if so count the slot as down."""
-        key = move.slot.service_key
+        key = slot.service_key
         spec = self._snapshot.services[key].spec
-        if spec.dray.unavailable_max is None or self._observed.is_task_broken(move.old_task_id):
+        if spec.dray.unavailable_max is None or self._observed.is_task_broken(task_id):
             return True
         if key not in self._down_slots:
             self._down_slots[key] = self._list_down_slots(key, spec)
         down = self._down_slots[key]
         # A budget of 0 forbids moves, but a stop-first update needs one.
-        if len(down) - (move.slot.slot in down) < max(1, spec.dray.unavailable_max):
-            down.add(move.slot.slot)
+        if len(down) - (slot.slot in down) < max(1, spec.dray.unavailable_max):
+            down.add(slot.slot)
             return True
-        others = sorted(down - {move.slot.slot})[:_NAMED_SLOTS_MAX]
+        others = sorted(down - {slot.slot})[:_NAMED_SLOTS_MAX]
         names = ", ".join(slot_name(key.service, number) for number in others)
-        self._decision.wait_by_slot[move.slot] = (
+        self._decision.wait_by_slot[slot] = (
             f"{names} must serve first; to go on without that, raise x-dray.unavailable_max"
         )
         return False
@@ -210,7 +257,7 @@ def _find_gap(action: Action) -> MoveTask | None:
     move = action.next_move if isinstance(action, StopTask) else action
     if not isinstance(move, MoveTask) or move.order is not UpdateOrder.STOP_FIRST:
         return None
-    return move if move.reason in GATED_REASONS else None
+    return move if classify_stop(move.reason) is StopKind.REPLACEMENT else None
 
 
 def _group_by_node(moves: Iterable[MoveTask]) -> Iterable[tuple[NodeId, set[TaskId]]]:

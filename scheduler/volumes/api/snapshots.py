@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from dataclasses import replace
 from typing import Final
 
@@ -109,8 +110,11 @@ class SnapshotHandlers:
                 )
             return made
 
-        reply: RevertProjectDataResponse = await self._calls.store(request, draft)
-        return reply
+        preview = copy.deepcopy(request)
+        preview.write.dry_run = True
+        reply: RevertProjectDataResponse = await self._calls.store(preview, draft)
+        await releases.require_built_images(term, project, reply.services)
+        return reply if request.write.dry_run else await self._calls.store(request, draft)
 
     async def fork(self, request: cluster_pb2.ForkVolumeRequest, emit: Emit) -> None:
         """Make a volume a copy of a replicated one."""

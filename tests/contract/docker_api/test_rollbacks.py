@@ -13,8 +13,8 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
-from dray.views import ImageInfo, RolloutState
-from tests.builders import a_service, a_slot, a_task, node_id
+from dray.views import RolloutState
+from tests.builders import a_service, a_slot, a_task
 from tests.contract.client.rig import Cluster, cluster, project_of, running, with_nodes
 from tests.contract.docker_api.rig import serving
 from tests.contract.docker_api.test_query_parameters import call_api
@@ -114,20 +114,3 @@ async def test_a_manual_rollback_has_the_states_of_a_rollback(
         for state in (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK):
             await write_rollout(made, state, 2, 3)
             assert await inspect(path) == ("web:2", "rollback_paused")
-
-
-async def test_a_rollback_needs_its_built_image(listener, engine):
-    """It would stop the tasks, and could start none."""
-    old, new = "shop-web:dray-0123456789ab", "shop-web:dray-ba9876543210"
-    async with cluster() as made, serving(listener, engine, [made.first.address]) as path:
-        await with_nodes(made, 1)
-        async with made.client() as client:
-            for image in (old, new):
-                await client.apply_project(project_of(a_service("web", image=image)))
-        made.first.relays.scripts[node_id(1)] = [ImageInfo()]
-        status, body = await call_api(
-            path, "POST", "/services/shop_web/update?version=2&rollback=previous", {}
-        )
-        assert status == 409
-        assert f"no ready node has {old}" in body["message"]
-        assert (await inspect(path))[0] == new

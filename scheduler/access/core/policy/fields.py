@@ -156,7 +156,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.Placement: _classify("constraints spread_over replicas_per_node_max platforms"),
     model.PlacementConstraint: _classify("key op value"),
     model.UpdatePolicy: _classify(
-        "parallelism delay_s failure_action monitor_s failure_ratio_max order"
+        "parallelism delay_s failure_action monitor_s failure_ratio_max order prefers_rollback"
     ),
     model.PublishedPort: _classify(
         "target protocol mode host_ip name app_protocol",

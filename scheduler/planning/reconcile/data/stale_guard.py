@@ -38,6 +38,8 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 
 __all__ = ["StaleCopyGuard"]
 
+_POSTPONABLE_KINDS = frozenset({"move", "conversion"})  # of operations; the others restore data
+
 
 class StaleCopyGuard:
     """The checks of one plan."""
@@ -82,9 +84,12 @@ class StaleCopyGuard:
                 or (is_waiting and is_task_undone(context.snapshot, item.task))
             )
         ]
-        plan.stop_actions += stop_or_forget_tasks(
-            context, paused, ActionReason.VOLUME_HELD, is_singleton=is_singleton
-        )
+        for item in paused:
+            can_wait = not is_waiting and self._moves_alone(item)
+            reason = ActionReason.MEMBER_VOLUME_MOVED if can_wait else ActionReason.VOLUME_HELD
+            plan.stop_actions += stop_or_forget_tasks(
+                context, [item], reason, is_singleton=is_singleton
+            )
         stale_ids = {item.task.task_id for item in stale}
         begins = (
             self._restrict_to_data_nodes(action)
@@ -124,6 +129,22 @@ class StaleCopyGuard:
         slot = item.task.slot
         pins = self._volume_pins_of_slot(slot.service_key, item.task.service_revision, slot.slot)
         return any(pin.is_held for pin in pins)
+
+    def _moves_alone(self, item: AssignedTask) -> bool:
+        """Return whether a task stops for a move or conversion that leaves its replicas running."""
+        slot, revision = item.task.slot, item.task.service_revision
+        operations = [
+            pin.running_operation
+            for pin in self._volume_pins_of_slot(slot.service_key, revision, slot.slot)
+            if pin.is_held
+        ]
+        ids = {op.operation_id for op in operations if op and op.kind in _POSTPONABLE_KINDS}
+        others = [n for n in self._context.assigned_tasks[slot.service_key] if n != slot.slot]
+        return bool(ids and others) and not any(
+            pin.running_operation and pin.running_operation.operation_id in ids
+            for number in others
+            for pin in self._volume_pins_of_slot(slot.service_key, revision, number)
+        )
 
     def _restrict_to_data_nodes(self, action: Action) -> Action | None:
         """Return a new task with the nodes that its data allows; None: there are none."""

@@ -107,10 +107,10 @@ class ImageNeed(NamedTuple):
 
 
 class ImageCheck(NamedTuple):
-    """Why a node cannot get an image (empty: it can), and whether the registry lacks it."""
+    """Why a node cannot get an image (empty: it can), and whether waiting cannot help."""
 
     failure: str = ""
-    is_missing: bool = False
+    is_final: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -58,7 +58,7 @@ class Nodes:
     async def send(self, image=IMAGE):
         """Distribute an image, and return the transfers."""
         nodes = [Node(a_node(n + 1), NodeCondition.READY) for n in range(len(self.held))]
-        self.full_nodes = await ImageDistribution(
+        await ImageDistribution(
             self, "shop", REFERENCE, image, (), TransferDisplay(self.output)
         ).run(nodes)
         return self.transfers
@@ -99,7 +99,6 @@ async def test_a_full_disk_is_not_retried_and_a_single_copy_is_reported():
     nodes = Nodes(2, 1, 0, failures=dict.fromkeys(refused, full))
     assert await nodes.send() == [refused[0], ("client", "n2", 1), refused[1]]
     assert nodes.output.getvalue().count("the disk is full") == 2
-    assert nodes.full_nodes == {"n1", "n3"}
     assert f"only n2 has {REFERENCE}" in nodes.output.getvalue()
 
 

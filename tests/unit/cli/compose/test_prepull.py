@@ -11,7 +11,6 @@ import pytest
 
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
-from dray.deploy.images.full_disks import refuse_stops_on_full_nodes
 from dray.deploy.images.prepull import prepull_images
 from dray.errors import (
     DrayError,
@@ -27,8 +26,6 @@ from dray.model import (
     ProjectSpec,
     PullPolicy,
     ServiceSpec,
-    UpdateOrder,
-    UpdatePolicy,
 )
 from dray.views import (
     FetchImageResponse,
@@ -199,24 +196,7 @@ async def test_a_registry_that_is_away_is_not_asked_by_every_node() -> None:
     assert len(cluster.asked) == 4
 
 
-async def test_a_full_disk_refuses_an_update_that_stops_first() -> None:
-    """With start-first the old container keeps running, and an unhealthy one is no loss."""
+async def test_one_full_disk_is_left_to_the_scheduler() -> None:
+    """Its stop gate knows whether a task there would stop."""
     full = ResourceExhausted("the disk is full", context={"image": NEW})
-    cluster = Nodes("n1", "n2", answers={"n2": full})
-    with pytest.raises(ResourceExhausted, match=r"disk of n2 is too full .* nothing was changed"):
-        await fetch(cluster)
-    start_first = a_service(image=NEW, update=UpdatePolicy(order=UpdateOrder.START_FIRST))
-    assert "warning: n2 cannot pull" in await fetch(cluster, start_first)
-    cluster.state = SlotState.UNHEALTHY
-    assert "warning: n2 cannot pull" in await fetch(cluster)
-
-
-async def test_a_full_disk_also_refuses_the_retry_of_a_rolled_back_update() -> None:
-    """The stored spec has the new image already, but the task does not."""
-    cluster = Nodes("n1")
-    project = (await cluster.get_project("shop")).spec
-    full_nodes = {"nginx:1.28": {"n1"}}
-    await refuse_stops_on_full_nodes(cluster, project, full_nodes)
-    cluster.image = "nginx:1.27"
-    with pytest.raises(ResourceExhausted, match="disk of n1 is too full"):
-        await refuse_stops_on_full_nodes(cluster, project, full_nodes)
+    assert "warning: n2 cannot pull" in await fetch(Nodes("n1", "n2", answers={"n2": full}))

@@ -135,6 +135,9 @@ def test_an_exported_project_loads_unchanged(text: str) -> None:
 def test_defaults_are_omitted_and_the_digest_is_shown() -> None:
     """The output is short enough to read; the pin does not change the image's name."""
     service = replace(a_service("web", replicas=2), image_pin=ImagePin("sha256:abc"))
+    exported = export_project(ProjectSpec("shop", (service,)))["services"]["web"]
+    assert exported["deploy"]["update_config"] == {"failure_action": "pause"}
+    service = replace(service, update=replace(service.update, prefers_rollback=True))
     assert export_project(ProjectSpec("shop", (service,)))["services"]["web"] == {
         "image": "web:1",
         "deploy": {"mode": "replicated", "replicas": 2, "restart_policy": {"condition": "any"}},

@@ -24,6 +24,7 @@ from dray.scheduler.planning.round.steps import (
     build_steps,
     needs_node,
 )
+from dray.scheduler.planning.round.stop_gate import GateDecision
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -84,7 +85,12 @@ def edits_of(
 ) -> tuple[AssignmentEdit, ...]:
     """Return what one action changes at once."""
     steps = build_steps(
-        a_world(), now, [action], placement or PlacementResult(), epoch=EPOCH, now_unix_s=5.0
+        a_world(),
+        now,
+        GateDecision((action,)),
+        placement or PlacementResult(),
+        epoch=EPOCH,
+        now_unix_s=5.0,
     )
     return steps[0].edits if steps else ()
 
@@ -129,7 +135,9 @@ def test_ends_need_no_node() -> None:
 def test_a_volume_is_pinned_once_with_its_first_task() -> None:
     """Two tasks of one round share a volume: the first one pins it, and both are there."""
     actions = [a_creation(1, DATA), a_creation(2, DATA)]
-    first, second = build_steps(a_world(), UP, actions, placed(2, 2), epoch=EPOCH, now_unix_s=5.0)
+    first, second = build_steps(
+        a_world(), UP, GateDecision(tuple(actions)), placed(2, 2), epoch=EPOCH, now_unix_s=5.0
+    )
     pin = VolumePin("shop", "data", node_id(2), 5.0, node_name="n2")
     assert first.volume_pins == ((volume_key("shop", "data"), pin),)
     assert second.volume_pins == ()
@@ -138,7 +146,9 @@ def test_a_volume_is_pinned_once_with_its_first_task() -> None:
 def test_a_task_that_went_elsewhere_than_its_volume_waits() -> None:
     """The first one decides where the volume is; the other one is left to the next plan."""
     actions = [a_creation(1, DATA), a_creation(2, DATA)]
-    (only,) = build_steps(a_world(), UP, actions, placed(2, 3), epoch=EPOCH, now_unix_s=5.0)
+    (only,) = build_steps(
+        a_world(), UP, GateDecision(tuple(actions)), placed(2, 3), epoch=EPOCH, now_unix_s=5.0
+    )
     assert only.action == actions[0]
 
 

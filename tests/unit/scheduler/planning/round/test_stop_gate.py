@@ -9,9 +9,13 @@ from dray.model import (
     AttemptState,
     Availability,
     Health,
+    Mount,
+    MountKind,
     NodeCondition,
+    ProjectSpec,
     ServiceExtensions,
     UpdatePolicy,
+    VolumeSpec,
 )
 from dray.scheduler.planning.reconcile import (
     DeleteVerdict,
@@ -22,9 +26,20 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
-from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.core.operation_records import VolumeOperation
+from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import RolloutState
-from tests.builders import EPOCH, a_key, a_record, a_service, a_slot, reserving
+from tests.builders import (
+    EPOCH,
+    a_container,
+    a_key,
+    a_record,
+    a_service,
+    a_slot,
+    node_id,
+    reserving,
+)
 from tests.unit.scheduler.planning.round.test_plan import ROOM, Leader, asking, stored
 
 ROUNDS = 20
@@ -33,8 +48,8 @@ ROUNDS = 20
 class Cluster(Leader):
     """Rounds that also store rollouts, with tasks and images that a test can break."""
 
-    def __init__(self, spec, nodes=2):
-        super().__init__(nodes, ROOM)
+    def __init__(self, spec, nodes=2, project=None):
+        super().__init__(nodes, ROOM, project or ProjectSpec("shop"))
         self.now_s, self.health, self.checks = 1_000.0, Health.HEALTHY, {}
         self.broken, self.unreported = set(), set()
         self.ask(a_record(spec))
@@ -87,8 +102,8 @@ class Cluster(Leader):
     def drain(self):
         """Drain the nodes of `web`."""
         nodes = dict(self.snapshot.nodes)
-        for node_id in self.homes("web"):
-            nodes[node_id] = replace(nodes[node_id], availability=Availability.DRAIN)
+        for home in self.homes("web"):
+            nodes[home] = replace(nodes[home], availability=Availability.DRAIN)
         self.snapshot = replace(self.snapshot, nodes=nodes)
 
     def confirm_images(self, revision):
@@ -161,7 +176,7 @@ def test_an_image_that_does_not_exist_rolls_the_update_back():
     """Waiting cannot help, and the old task never stops."""
     cluster = update()
     [need] = cluster.run().image_needs
-    cluster.checks[need] = ImageCheck("cannot pull web:2: not found", is_missing=True)
+    cluster.checks[need] = ImageCheck("cannot pull web:2: not found", is_final=True)
     assert not cluster.run().image_needs
     rollout = cluster.snapshot.rollouts[a_key()]
     assert (rollout.state, cluster.kept()) == (RolloutState.ROLLED_BACK, [1])
@@ -240,3 +255,73 @@ def test_without_a_health_check_only_the_first_task_must_outlive_the_monitor():
     cluster.now_s += UpdatePolicy().monitor_s
     cluster.run()
     assert cluster.kept() == []
+
+
+def test_an_unobtainable_image_follows_the_policy_once_a_task_was_replaced():
+    """A rollback would downgrade that task."""
+    cluster = Cluster(a_service(replicas=2))
+    cluster.update(a_service(replicas=2, image="web:2"))
+    cluster.confirm_images(2)
+    while not any(task.service_revision == 2 for task in cluster.tasks()):
+        cluster.run(1)
+    cluster.checks = dict.fromkeys(cluster.checks, ImageCheck("is full", is_final=True))
+    cluster.run()
+    assert (cluster.snapshot.rollouts[a_key()].state, cluster.kept()) == (RolloutState.PAUSED, [2])
+
+
+@pytest.mark.parametrize(
+    ("prefers_rollback", "mounts", "state"),
+    [
+        (True, (), RolloutState.ROLLING_BACK),
+        (True, (Mount(MountKind.BIND, "/srv/conf", "/conf", True),), RolloutState.ROLLING_BACK),
+        (True, (Mount(MountKind.VOLUME, "data", "/data"),), RolloutState.PAUSED),
+        (False, (), RolloutState.PAUSED),
+    ],
+    ids=["no data", "read-only", "data", "explicit pause"],
+)
+def test_a_failed_release_without_data_is_rolled_back(prefers_rollback, mounts, state):
+    """The old release may not understand what the new one has written."""
+    cluster = Cluster(a_service())
+    container = replace(a_container(), mounts=mounts, hostname="new")
+    policy = UpdatePolicy(prefers_rollback=prefers_rollback)
+    cluster.update(a_service(container=container, update=policy))
+    cluster.confirm_images(2)
+    for _ in range(ROUNDS):
+        cluster.broken = {task.task_id for task in cluster.tasks() if task.service_revision == 2}
+        cluster.run(1)
+    assert cluster.snapshot.rollouts[a_key()].state is state
+
+
+def hold_volumes(cluster, kind, *names):
+    """Let an operation of its own stop the user of each volume."""
+    pins = {
+        VolumeKey("shop", name): VolumePin(
+            "shop", name, node_id(1), operation=VolumeOperation(name, kind, "stop", is_holding=True)
+        )
+        for name in names
+    }
+    cluster.snapshot = replace(cluster.snapshot, volume_pins=pins)
+
+
+@pytest.mark.parametrize(
+    ("kind", "name", "is_one_down", "kept"),
+    [
+        ("conversion", "data-{{.Task.Slot}}", False, [2, 3]),
+        ("move", "data-{{.Task.Slot}}", True, [1, 2, 3]),
+        ("restore", "data-{{.Task.Slot}}", True, [3]),
+        ("move", "data-1", True, []),
+    ],
+    ids=["one at a time", "a member is down", "a restore passes", "one volume for all"],
+)
+def test_the_budget_limits_moves_of_members_volumes(kind, name, is_one_down, kept):
+    """It cannot limit an operation that needs all replicas stopped."""
+    mounts = (Mount(MountKind.VOLUME, "data", "/data"),)
+    container = replace(a_container(), mounts=mounts, placeholders=True)
+    spec = a_service(replicas=3, container=container, dray=BUDGET)
+    cluster = Cluster(
+        spec, nodes=1, project=ProjectSpec("shop", volumes=(VolumeSpec("data", name),))
+    )
+    cluster.unreported = {cluster.first[3]} if is_one_down else set()
+    hold_volumes(cluster, kind, "data-1", "data-2")
+    cluster.run(1)
+    assert cluster.kept() == kept

@@ -1,0 +1,82 @@
+"""What counts as a confirmed image, and which failures end an update."""
+
+import asyncio
+import contextlib
+from types import SimpleNamespace
+
+import pytest
+
+from dray.clock import SystemClock
+from dray.errors import NotFound, PermissionDenied, ResourceExhausted, Unavailable
+from dray.scheduler.api.core.interfaces import LeaderState
+from dray.scheduler.leader.successor_images import SuccessorImages
+from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
+from dray.views import ImageInfo
+from tests.builders import a_key, a_node, a_record, a_service, a_snapshot, node_id
+from tests.contract.client.rig import FakeRelay, ready
+
+BUILT = "shop-web:dray-0123456789ab"
+NAMED = {"image": "web:2"}
+HAS, LACKS, SILENT = [ImageInfo(image_id="sha256:1")], [ImageInfo()], [Unavailable("no stream")]
+
+
+async def check(image, own, peer, transfer):
+    """Return the result for n1; `own` and `peer` respond to lookups, `transfer` to the rest."""
+    transfers = []
+
+    @contextlib.asynccontextmanager
+    async def open_relay(node, request):
+        if request.fetch_image or request.load_image:
+            transfers.append("pull" if request.fetch_image else "copy")
+            yield FakeRelay(transfer, request)
+        else:
+            lookup = own if node == node_id(1) else peer
+            yield FakeRelay([b"archive"] if request.save_image else lookup, request)
+
+    nodes = [a_node(1), a_node(2)]
+    state = LeaderState(ObservedState({node.node_id: ready(node) for node in nodes}))
+    environment = SimpleNamespace(
+        relays=SimpleNamespace(open=open_relay),
+        mirror=SimpleNamespace(
+            snapshot=a_snapshot([a_record(a_service(image=image))], nodes=nodes)
+        ),
+        leadership=SimpleNamespace(leader_state=lambda: state),
+        clock=SystemClock(),
+    )
+    images, need = SuccessorImages(environment), ImageNeed(a_key(), 1, node_id(1))
+    images.request({need}, {a_key()})
+    running = asyncio.create_task(images.run())
+    await images.wait_changed()
+    result = images.checks[need]
+    running.cancel()
+    await asyncio.wait({running})
+    return "final" if result.is_final else "waits" if result.failure else "confirmed", transfers
+
+
+@pytest.mark.parametrize(
+    ("image", "own", "peer", "transfer", "expected"),
+    [
+        ("web:2", HAS, LACKS, [], ("confirmed", [])),
+        ("web:2", SILENT, LACKS, [], ("waits", [])),
+        ("web:2", LACKS, LACKS, [], ("confirmed", ["pull"])),
+        ("web:2", LACKS, LACKS, [Unavailable("timeout", context=NAMED)], ("waits", ["pull"])),
+        ("web:2", LACKS, LACKS, [NotFound("no tag", context=NAMED)], ("final", ["pull"])),
+        ("web:2", LACKS, LACKS, [PermissionDenied("login", context=NAMED)], ("final", ["pull"])),
+        ("web:2", LACKS, HAS, [ResourceExhausted("full", context=NAMED)], ("final", ["pull"])),
+        ("web:2", LACKS, LACKS, [ResourceExhausted("too many relays")], ("waits", ["pull"])),
+        (BUILT, LACKS, HAS, [], ("confirmed", ["copy"])),
+        (
+            BUILT,
+            LACKS,
+            HAS,
+            [ResourceExhausted("", context={"disk_full": "1"})],
+            ("final", ["copy"]),
+        ),
+        (BUILT, LACKS, LACKS, [], ("final", [])),
+        (BUILT, LACKS, SILENT, [], ("waits", [])),
+    ],
+)
+async def test_the_result_of_a_check(image, own, peer, transfer, expected):
+    """A node that could not be asked proves nothing."""
+    assert await check(image, own, peer, transfer) == expected
