@@ -93,6 +93,7 @@ from .project import ProjectSource as ProjectSource
 from .project import ProjectSpec as ProjectSpec
 from .project import SecretSpec as SecretSpec
 from .project import VolumeSpec as VolumeSpec
+from .project import has_data as has_data
 from .project import is_everywhere as is_everywhere
 from .project import is_in_engine as is_in_engine
 from .project import keeps_data as keeps_data

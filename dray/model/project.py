@@ -19,6 +19,7 @@ __all__ = [
     "ProjectSpec",
     "SecretSpec",
     "VolumeSpec",
+    "has_data",
     "is_everywhere",
     "is_in_engine",
     "keeps_data",

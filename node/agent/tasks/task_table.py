@@ -27,8 +27,8 @@ from dray.model import (
     RestartPolicy,
     ServiceKey,
     UnhealthyAction,
+    has_data,
 )
-from dray.model.project import has_data
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.task import (

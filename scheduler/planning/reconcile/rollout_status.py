@@ -15,8 +15,8 @@ from dray.model import (
     RestartCondition,
     ServiceKey,
     ServiceRevision,
+    has_data,
 )
-from dray.model.project import has_data
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, SlotRolloutStatus
