@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from dray.daemon.heaps import limit_heaps, trim_heaps
 from dray.daemon.log import configure_logging, get_logger
@@ -13,9 +13,6 @@ from dray.daemon.tasks import run_until_signal
 from dray.errors import InvalidRequest
 from dray.node.settings import NodeSettings
 from dray.utils.priority import raise_daemon_priority
-
-if TYPE_CHECKING:
-    from dray.node.server import Server
 
 __all__ = ["main"]
 
@@ -43,12 +40,9 @@ def main(action: str, arguments: Sequence[str]) -> int:
         return _run_config_or_doctor(action, arguments)
     settings = NodeSettings.load(arguments)
     raise_daemon_priority()  # before the imports: singleton leases run out meanwhile
-    from dray.node.server import Server  # the short commands do without it
-
-    configure_logging(level=settings.log_level, log_format=settings.log_format)
     limit_heaps()
-    trim_heaps()
-    asyncio.run(_serve(Server(settings, log=get_logger("node"))))
+    configure_logging(level=settings.log_level, log_format=settings.log_format)
+    asyncio.run(_serve(settings))
     return 0
 
 
@@ -69,7 +63,14 @@ def _run_config_or_doctor(action: str, arguments: Sequence[str]) -> int:
     return asyncio.run(diagnose(settings, sys.stdout))
 
 
-async def _serve(server: Server) -> None:
+async def _serve(settings: NodeSettings) -> None:
+    from dray.node.agent.session.early_renewal import renew_before_start
+
+    await renew_before_start(settings)
+    from dray.node.server import Server  # slow, and the short commands do without it
+
+    trim_heaps()
+    server = Server(settings, log=get_logger("node"))
     await run_until_signal(server.run(), log=get_logger("node"), grace_s=server.stop_grace_s)
 
 

@@ -56,6 +56,7 @@ from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.faults import FaultRegistry
 from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
+from dray.node.agent.session import early_renewal
 from dray.node.agent.session.identity_check import query_original_host
 from dray.node.agent.session.image_copy import stream_peer_image
 from dray.node.agent.session.metrics_fetch import fetch_metrics
@@ -81,7 +82,7 @@ from dray.node.gossip.core.config import NodeIdentity as GossipIdentity
 from dray.node.gossip.core.facts.zones import ZONE_FACT_NAME
 from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.io.service import GossipConfig, GossipService
-from dray.node.guard import Guard
+from dray.node.guard.guard import Guard
 from dray.node.host_shutdown import HostShutdownKind, detect_host_shutdown, extend_stop_timeout
 from dray.node.ingress.proxy import ProxyConfigurator
 from dray.node.ingress.requests import AccessLogTailer
@@ -492,6 +493,7 @@ class _Node:
 
     async def run(self) -> None:
         """Run all loops until cancelled."""
+        await early_renewal.renew_stored_leases(self._settings)
         await self._agent.load_stored_state()
         self._agent.set_cluster_id(self._config.record.cluster_id)
         await self._host_monitor.refresh_engine_info()
@@ -499,6 +501,8 @@ class _Node:
         await self._host_monitor.measure_host()
         await self._apply_config(self._config)
         await asyncio.to_thread(self._metrics.start)
+        await early_renewal.renew_stored_leases(self._settings)  # the engine may have been slow
+        await self._agent.singletons.load_stored_leases()
         add = self._supervisor.add
         add("gossip", self._run_gossip)
         add("agent", self._agent.run)
@@ -638,6 +642,8 @@ class _Node:
         """Apply the stored configuration, or a new one from the leader."""
         self._public_keys = await self._network.encryption.ensure_keys(config.cluster.encryption)
         self._config = config
+        contacts = (config.record.cluster_id, config.record.node_id, config.schedulers)
+        await asyncio.to_thread(early_renewal.save_contacts, self._settings, *contacts)
         if config.keyring:
             self._gossip.set_keyring(config.keyring)
         plain_zone = find_plain_zone(config, self._settings.advertise)
@@ -745,7 +751,7 @@ def _make_agent(
         base.clock,
         base.log,
         docker_sockets=DockerSockets(engine, settings.run_dir),
-        singleton_guard=Guard(settings.run_dir / "singletons"),
+        singleton_guard=Guard(early_renewal.get_directory(settings)),
         fetch_peer_image=peer,
         wait_for_dns=None if dns is None else dns.wait_for_handover,
         fence=fence or NullFence(),

@@ -85,7 +85,7 @@ class LocalHost:
 
     def plan(self, *, are_leases_extended: bool) -> list[TrialPlan]:
         """Return the trials. A longer timeout than the default is meant as given. Blocks."""
-        from dray.node.guard import Guard
+        from dray.node.guard.guard import Guard
 
         timeout_s = self._order.timeout_s
         may_hurry = timeout_s <= DEFAULT_READY_TIMEOUT_S

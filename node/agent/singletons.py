@@ -27,7 +27,7 @@ from dray.node.runtime.core.signals import signal_number
 __all__ = ["NullGuard", "SingletonGuard", "SingletonLeaseManager"]
 
 RENEW_INTERVAL_S: Final = 1.0
-LAST_RENEWAL_TIMEOUT_S: Final = 0.5
+LAST_RENEWAL_TIMEOUT_S: Final = 1.5
 LEASE_REMAINING_MIN_S: Final = 4.0  # no container is started on a lease that expires sooner
 
 
@@ -95,7 +95,7 @@ class SingletonLeaseManager:
         self._requested_at_s = 0.0
 
     async def load_stored_leases(self) -> None:
-        """Load the leases that the previous daemon left.
+        """Load the leases that the previous daemon left; again if they were renewed before `run`.
 
         Raises:
             DrayError: The guard's file cannot be read.
@@ -103,6 +103,7 @@ class SingletonLeaseManager:
         self._guarded_tasks = {
             guarded.task_id: guarded for guarded in await asyncio.to_thread(self._guard.read)
         }
+        self._leases.drop_claims(self._guarded_tasks)
         for guarded in self._guarded_tasks.values():
             self._leases.add_claim(guarded.task_id, guarded.slot, guarded.expires_at_s)
 

@@ -9,11 +9,11 @@ knows that without etcd (`leader/election/sole_lease.py`).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final, Protocol
 
 from dray.clock import Clock
-from dray.cluster.node_messages import GrantReply, GrantRequest
+from dray.cluster.node_messages import GrantClaim, GrantReply, GrantRequest
 from dray.cluster.upgrades import LEASE_EXTENSION_S
 from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError, Unavailable
@@ -36,6 +36,16 @@ class _ReplySink(Protocol):
     def put(self, message: GrantReply) -> None: ...
 
 
+class _SingleReply:
+    """Receives the reply to a request that came without a stream."""
+
+    def __init__(self) -> None:
+        self.messages: asyncio.Queue[GrantReply] = asyncio.Queue(1)
+
+    def put(self, message: GrantReply) -> None:
+        self.messages.put_nowait(message)
+
+
 class SingletonLeaseGranter:
     """The singleton leases of one leader term, and the pending requests for them."""
 
@@ -51,6 +61,20 @@ class SingletonLeaseGranter:
         """Queue a node's request, replacing a pending one."""
         self._requests[node_id] = (link, request, self._clock.monotonic_s())
         self._has_requests.set()
+
+    async def renew_held(self, node_id: NodeId, claims: Iterable[GrantClaim]) -> GrantReply:
+        """Renew the leases that a node without a stream still holds; release none.
+
+        Raises:
+            Unavailable: This scheduler could not confirm that it leads.
+        """
+        sink, held = _SingleReply(), tuple(claim for claim in claims if claim.is_held)
+        self.enqueue_request(node_id, sink, GrantRequest(0, is_complete=False, claims=held))
+        try:
+            async with asyncio.timeout(2 * LEADER_CHECK_TIMEOUT_S):  # one may be under way
+                return await sink.messages.get()
+        except TimeoutError:
+            raise Unavailable("etcd has not confirmed that this scheduler leads") from None
 
     async def run(
         self,

@@ -305,6 +305,23 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         )
         return node_pb2.CheckIdentityResponse(original_address=original)
 
+    async def RenewGrants(self, request: Any, context: Any) -> node_pb2.RenewGrantsResponse:
+        """Renew the singleton leases of a node whose daemon is starting."""
+        try:
+            node_id = NodeId(id_text(request.node_id))
+            self._check_member(context, node_id)
+            if request.cluster_id != id_bytes(self._get_snapshot().cluster.cluster_id):
+                raise PermissionDenied("this scheduler serves another cluster")
+            claims = [from_proto(claim, m.GrantClaim, name="claims") for claim in request.claims]
+            reply = await self._current_streams().lease_granter.renew_held(node_id, claims)
+        except DrayError as error:
+            await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
+            raise
+        return node_pb2.RenewGrantsResponse(
+            task_ids=[id_bytes(grant.task_id) for grant in reply.grants if not grant.wait_s],
+            duration_s=m.GRANT_S + reply.extension_s,
+        )
+
     async def _wait_for_election(self, hello: m.Hello) -> NodeStreams | None:
         """Hold a node's call until an election ends; return the streams if this scheduler won.
 

@@ -232,6 +232,66 @@ class CheckIdentityResponse(_message.Message):
 Global___CheckIdentityResponse: _TypeAlias = CheckIdentityResponse  # noqa: Y015
 
 @_typing.final
+class RenewGrantsRequest(_message.Message):
+    """The singleton leases that a node's previous daemon has left."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_ID_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    CLAIMS_FIELD_NUMBER: _builtins.int
+    cluster_id: _builtins.bytes
+    """Its cluster."""
+    node_id: _builtins.bytes
+    """The node."""
+    @_builtins.property
+    def claims(self) -> _containers.RepeatedCompositeFieldContainer[Global___GrantClaim]:
+        """At most 508. Those that are not held are ignored, and no lease is released."""
+
+    def __init__(
+        self,
+        *,
+        cluster_id: _builtins.bytes = ...,
+        node_id: _builtins.bytes = ...,
+        claims: _abc.Iterable[Global___GrantClaim] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "cluster_id", b"cluster_id", "node_id", b"node_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RenewGrantsRequest: _TypeAlias = RenewGrantsRequest  # noqa: Y015
+
+@_typing.final
+class RenewGrantsResponse(_message.Message):
+    """The leases that were renewed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TASK_IDS_FIELD_NUMBER: _builtins.int
+    DURATION_S_FIELD_NUMBER: _builtins.int
+    duration_s: _builtins.float
+    """Seconds that they last, from when the request was sent."""
+    @_builtins.property
+    def task_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Their tasks."""
+
+    def __init__(
+        self,
+        *,
+        task_ids: _abc.Iterable[_builtins.bytes] | None = ...,
+        duration_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_s", b"duration_s", "task_ids", b"task_ids"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RenewGrantsResponse: _TypeAlias = RenewGrantsResponse  # noqa: Y015
+
+@_typing.final
 class SessionRequest(_message.Message):
     """One message from the node."""
 

@@ -55,6 +55,11 @@ class NodeServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityResponse.FromString,
                 _registered_method=True)
+        self.RenewGrants = channel.unary_unary(
+                '/dray.api.v1.NodeService/RenewGrants',
+                request_serializer=dray_dot_api_dot_v1_dot_node__pb2.RenewGrantsRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_node__pb2.RenewGrantsResponse.FromString,
+                _registered_method=True)
         self.CopyImage = channel.unary_stream(
                 '/dray.api.v1.NodeService/CopyImage',
                 request_serializer=dray_dot_api_dot_v1_dot_node__pb2.CopyImageRequest.SerializeToString,
@@ -103,6 +108,14 @@ class NodeServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def RenewGrants(self, request, context):
+        """Renews the leases of running singletons for a daemon that is starting and has no stream yet.
+        Only the leader answers; other schedulers return UNAVAILABLE.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def CopyImage(self, request, context):
         """Returns the image of one of the node's tasks from another node, when its registry does not
         give it. NOT_FOUND: no node has it that the task's project may copy it from.
@@ -141,6 +154,11 @@ def add_NodeServiceServicer_to_server(servicer, server):
                     servicer.CheckIdentity,
                     request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityResponse.SerializeToString,
+            ),
+            'RenewGrants': grpc.unary_unary_rpc_method_handler(
+                    servicer.RenewGrants,
+                    request_deserializer=dray_dot_api_dot_v1_dot_node__pb2.RenewGrantsRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_node__pb2.RenewGrantsResponse.SerializeToString,
             ),
             'CopyImage': grpc.unary_stream_rpc_method_handler(
                     servicer.CopyImage,
@@ -262,6 +280,33 @@ class NodeService(object):
             '/dray.api.v1.NodeService/CheckIdentity',
             dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_node__pb2.CheckIdentityResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RenewGrants(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.NodeService/RenewGrants',
+            dray_dot_api_dot_v1_dot_node__pb2.RenewGrantsRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_node__pb2.RenewGrantsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -66,6 +66,10 @@ class NodeServiceStub:
     """Asks whether another host runs under the caller's node id, as after a disk was cloned
     (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
     """
+    RenewGrants: _grpc.UnaryUnaryMultiCallable[_node_pb2.RenewGrantsRequest, _node_pb2.RenewGrantsResponse]
+    """Renews the leases of running singletons for a daemon that is starting and has no stream yet.
+    Only the leader answers; other schedulers return UNAVAILABLE.
+    """
     CopyImage: _grpc.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]
     """Returns the image of one of the node's tasks from another node, when its registry does not
     give it. NOT_FOUND: no node has it that the task's project may copy it from.
@@ -94,6 +98,10 @@ class NodeServiceAsyncStub(NodeServiceStub):
     CheckIdentity: _aio.UnaryUnaryMultiCallable[_node_pb2.CheckIdentityRequest, _node_pb2.CheckIdentityResponse]  # type: ignore[assignment]
     """Asks whether another host runs under the caller's node id, as after a disk was cloned
     (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+    """
+    RenewGrants: _aio.UnaryUnaryMultiCallable[_node_pb2.RenewGrantsRequest, _node_pb2.RenewGrantsResponse]  # type: ignore[assignment]
+    """Renews the leases of running singletons for a daemon that is starting and has no stream yet.
+    Only the leader answers; other schedulers return UNAVAILABLE.
     """
     CopyImage: _aio.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]  # type: ignore[assignment]
     """Returns the image of one of the node's tasks from another node, when its registry does not
@@ -144,6 +152,16 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_node_pb2.CheckIdentityResponse, _abc.Awaitable[_node_pb2.CheckIdentityResponse]]:
         """Asks whether another host runs under the caller's node id, as after a disk was cloned
         (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
+        """
+
+    @_abc_1.abstractmethod
+    def RenewGrants(
+        self,
+        request: _node_pb2.RenewGrantsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_node_pb2.RenewGrantsResponse, _abc.Awaitable[_node_pb2.RenewGrantsResponse]]:
+        """Renews the leases of running singletons for a daemon that is starting and has no stream yet.
+        Only the leader answers; other schedulers return UNAVAILABLE.
         """
 
     @_abc_1.abstractmethod

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dray.model import SlotKey
 from dray.names import TaskId
-from dray.node.guard import Guard, GuardedTask
+from dray.node.guard.guard import Guard, GuardedTask
 from dray.node.guard.process import STOP_GRACE_S
 from tests.lab import BUSYBOX, Host
 from tests.lab.wait import wait_for

@@ -37,6 +37,7 @@ TABLE = {
         {"n1"},
         set(),
     ),
+    "RenewGrants": (node_pb2.RenewGrantsRequest(cluster_id=CLUSTER, node_id=NODE), {"n1"}, set()),
     # It says only whether another host runs with the caller's own id.
     "CheckIdentity": (
         node_pb2.CheckIdentityRequest(cluster_id=CLUSTER, node_id=NODE),

@@ -13,7 +13,7 @@ import pytest
 from dray.cluster.node_messages import GRANT_S, Grant, GrantClaim, GrantReply, GrantRequest
 from dray.model import AttemptState, RestartCondition, RestartPolicy, SlotKey
 from dray.node.agent.core.leases import LeaseTable
-from dray.node.guard import Guard, GuardedTask
+from dray.node.guard.guard import Guard, GuardedTask
 from dray.node.guard.process import (
     DEADLINES_FILE_NAME,
     SIGKILL_NUMBER,

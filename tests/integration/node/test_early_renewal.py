@@ -1,0 +1,121 @@
+"""A starting daemon renews the stored singleton leases, through the leader's real service."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from dray import tls
+from dray.addresses import HostPort
+from dray.clock import SystemClock
+from dray.cluster.node_messages import GRANT_S, GrantClaim
+from dray.daemon.log import get_logger
+from dray.model import Epoch, StoreRevision
+from dray.node.agent.disk.atomic_files import lock_directory
+from dray.node.agent.session import early_renewal
+from dray.node.guard.guard import Guard, GuardedTask
+from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
+from dray.scheduler.store.interface import Compare, CompareField
+from tests.builders import CLUSTER_ID, a_slot, an_id, node_id, task_id
+from tests.fakes.store import MemoryData, MemoryStore
+
+SNAPSHOT = SimpleNamespace(
+    cluster=SimpleNamespace(cluster_id=CLUSTER_ID), nodes={}, node_verdicts={}
+)
+
+
+def boottime_s():
+    """Return the guard's clock."""
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+@contextlib.asynccontextmanager
+async def serve_scheduler(*, is_leader):
+    """Serve nodes on a loopback port; yield the address and the service."""
+    store = MemoryStore(MemoryData(time.monotonic))
+    service = NodeService(
+        SchedulerIdentity(an_id(9), "0"),
+        store=store,
+        snapshot=lambda: SNAPSHOT,
+        wait_revision=None,
+        leadership=SimpleNamespace(leader=lambda: None),
+        read_content=None,
+        note_leader=None,
+        random_bits=None,
+        clock=SystemClock(),
+        log=get_logger(__name__),
+    )
+    bound = tls.server(HostPort("127.0.0.1", 0), None, insecure=False)
+    server, address = bound.server, bound.address
+    service.add_to(server)
+    await server.start()
+    work = asyncio.Event().wait()
+    if is_leader:
+        work.close()
+        fence = Compare("/absent", CompareField.CREATE_REVISION, StoreRevision(0))
+        work = service.begin_term(Epoch(1, 1)).lease_granter.run(store, fence)
+    task = asyncio.create_task(work)
+    try:
+        yield address, service
+    finally:
+        task.cancel()
+        await asyncio.wait({task})
+        await server.stop(0)
+
+
+@pytest.fixture
+def settings(tmp_path, monkeypatch):
+    """Return a node's settings; its guard's process is not started."""
+    monkeypatch.setattr(Guard, "_start_process", lambda _: None)
+    return SimpleNamespace(
+        run_dir=tmp_path, data_dir=tmp_path, scheduler=(), tls_files=None, insecure=False
+    )
+
+
+@pytest.mark.parametrize(
+    ("remaining_s", "obstacle", "is_renewed"),
+    [
+        (8.0, "", True),
+        (1.5, "", False),  # the container has got its stop signal
+        (8.0, "no leader", False),
+        (8.0, "another holder", False),
+        (8.0, "another cluster", False),
+        (8.0, "another daemon", False),
+        (8.0, "damaged contacts", False),
+    ],
+)
+async def test_only_a_held_lease_is_renewed(settings, remaining_s, obstacle, is_renewed):
+    """The leader is found behind a follower; whatever fails, the deadline stays as it was."""
+    directory = early_renewal.get_directory(settings)
+    guard, until_s = Guard(directory), boottime_s() + remaining_s
+
+    def leave_files(addresses):
+        guard.write([GuardedTask(task_id(1), a_slot(), until_s, "container", 15)])
+        cluster_id = an_id(77) if obstacle == "another cluster" else CLUSTER_ID
+        early_renewal.save_contacts(settings, cluster_id, node_id(1), addresses)
+        if obstacle == "damaged contacts":
+            (directory / early_renewal.CONTACTS_FILE_NAME).write_text("[")
+        return lock_directory(settings.data_dir) if obstacle == "another daemon" else None
+
+    async with (
+        serve_scheduler(is_leader=False) as (follower, _),
+        serve_scheduler(is_leader=obstacle != "no leader") as (leader, service),
+    ):
+        if obstacle == "another holder":
+            claim = GrantClaim(task_id(2), a_slot(), is_held=True)
+            await service.streams.lease_granter.renew_held(node_id(2), [claim])
+        before_s = boottime_s()
+        lock = await asyncio.to_thread(leave_files, (follower, leader))
+        await early_renewal.renew_before_start(settings)
+    if lock is not None:
+        os.close(lock)
+    (task,) = await asyncio.to_thread(guard.read)
+    if is_renewed:
+        assert before_s + GRANT_S <= task.expires_at_s <= boottime_s() + GRANT_S
+    else:
+        assert task.expires_at_s == until_s
