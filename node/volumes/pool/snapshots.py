@@ -102,13 +102,15 @@ class Snapshots:
         self, name: str, snapshot_id: str, record: SnapshotRecord, stream: AsyncIterator[bytes]
     ) -> None:
         """Store a stream as a snapshot, unless there is one with that id."""
-        if snapshot_id in await self.read_records(name):
+        records = await self.read_records(name)
+        if snapshot_id in records:
             async for _ in stream:
                 continue
             return
         await self._pool.ensure_space()
         async with self._pool.stage() as staging:
-            async with run_program("btrfs", "receive", "--chroot", str(staging)) as process:
+            arguments = ("receive", "--chroot", str(staging))
+            async with run_program("btrfs", *arguments, is_bulk=not records) as process:
                 assert process.stdin is not None
                 unchecked_bytes = 0
                 async for piece in stream:
