@@ -22,6 +22,7 @@ from dray.cli.views.text import (
     rollout_to_json,
 )
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
+from dray.cluster.crash_loops import describe_interruption
 from dray.model import ONLY_BY_HAND, PublishMode
 from dray.views import Problem, SlotState
 from dray.views.text import pluralize
@@ -296,7 +297,7 @@ class ExplainView:
                             "attempt": attempt.attempt,
                             "state": enum_name(attempt.state),
                             "exit_code": attempt.exit_code,
-                            "reason": attempt.reason,
+                            "reason": attempt.reason or describe_interruption(attempt),
                             "since": format_timestamp(attempt.since_unix_s),
                         }
                         for attempt in restart.attempts
@@ -326,7 +327,8 @@ def _restart_lines(restarting: RestartExplanation) -> list[str]:
 
 def _format_attempt(attempt: AttemptReport) -> str:
     code = "" if attempt.exit_code is None else f", exit code {attempt.exit_code}"
-    reason = f": {attempt.reason}" if attempt.reason else ""
+    text = attempt.reason or describe_interruption(attempt)
+    reason = f": {text}" if text else ""
     return f"attempt {attempt.attempt} {enum_name(attempt.state)}{code}{reason}"
 
 

@@ -15,7 +15,7 @@ from dray.cli.views.text import (
     ports_to_json,
     task_state_label,
 )
-from dray.cluster.crash_loops import restart_count
+from dray.cluster.crash_loops import describe_interruption, restart_count
 from dray.images import abbreviate_digests
 
 if TYPE_CHECKING:
@@ -61,7 +61,7 @@ class TasksView:
             format_ports(task.ports),
             abbreviate_digests(task.image),
             observed.address if observed and not task.is_replaced else "",
-            task.reason or _format_traffic_share(task),
+            task.reason or _format_traffic_share(task) or describe_interruption(observed),
         )
 
     def to_json(self) -> object:
@@ -90,6 +90,7 @@ class TasksView:
             "restarts": task_restart_count(task),
             "is_crash_looping": task.is_crash_looping,
             "is_replaced": task.is_replaced,
+            "interruption": observed.interruption if observed else "",
         }
 
 
@@ -102,7 +103,7 @@ def format_state_with_health(task: Task) -> str:
 
 
 def task_restart_count(task: Task) -> int:
-    """Return how often a task's container ended by itself and was restarted."""
+    """Return how often a task's container ended by itself or lost a lease, and was restarted."""
     return restart_count(task.observed) if task.observed else 0
 
 

@@ -13,6 +13,7 @@ from dray.model import AttemptReport, AttemptState
 
 __all__ = [
     "CRASH_LOOP_MIN_RUNS",
+    "describe_interruption",
     "is_looping",
     "required_stable_uptime_s",
     "restart_count",
@@ -64,6 +65,13 @@ def is_looping(report: AttemptReport, now_unix_s: float) -> bool:
 def restart_count(report: AttemptReport) -> int:
     """Return how often a task was restarted; older nodes count only within the policy's window."""
     return max(report.restarts_total, min(report.restarts, report.attempt - 1))
+
+
+def describe_interruption(report: AttemptReport | None) -> str:
+    """Return why dray stopped the last container of a restarted task; empty: it did not."""
+    if report is None or not report.interruption or not report.restarts_total:
+        return ""
+    return f"it was restarted: {report.interruption}"
 
 
 def _stable_uptime_after_crash_s(ran_s: float) -> float:

@@ -153,7 +153,7 @@ class AttemptReport:
         restarts: Attempts that ended by themselves within the restart window.
         next_attempt_unix_s: When the backoff ends; 0 when no restart is due.
         image_digest: Digest that the image reference was resolved to; empty before PULLING is done.
-        restarts_total: How often a container of the task ended by itself and was restarted. 0 from
+        restarts_total: How often its container was restarted after an exit or a lost lease. 0 from
             older nodes.
         short_runs_s: Durations of its last consecutive short runs, oldest first
             (`dray.cluster.crash_loops`). Empty: the last run was healthy, or the node is older.

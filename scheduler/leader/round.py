@@ -528,7 +528,7 @@ class SchedulingLoop:
         drafts += node_condition_events(snapshot, self._streams.take_condition_changes())
         now_s, attempts = self._clock.monotonic_s(), planned.observed.attempts
         drafts += self._task_failure_events.collect_new_events(
-            attempts, self._dirty_projects.slot_of, now_s
+            attempts, self._dirty_projects.slot_of, now_s, self._clock.unix_s()
         )
         fresh_steps = outcome.committed_steps[self._reported_step_count :]
         self._reported_step_count = len(outcome.committed_steps)

@@ -633,7 +633,9 @@ class AttemptReport(_message.Message):
     image_digest: _builtins.str
     """Digest that the image reference was resolved to; empty before PULLING is done."""
     restarts_total: _builtins.int
-    """How often a container of the task ended by itself and was restarted. 0 from older nodes."""
+    """How often a container of the task ended by itself or lost its lease, and was restarted. 0 from
+    older nodes.
+    """
     interruption: _builtins.str
     """Why its last container was ended by dray or a reboot. Such a task restarts at once, so no
     report may show that end. Empty: it ended by itself, or that is unknown.

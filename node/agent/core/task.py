@@ -332,7 +332,7 @@ class TaskState:
         next_attempt_unix_s: When the next attempt is due; 0: none is.
         deadline_at_s: When starting has taken too long, monotonic; None: no limit now.
         remark: Settings that the node does not support; empty: none.
-        restarts_total: How often a container ended by itself and was restarted.
+        restarts_total: How often a container ended by itself or lost a lease, and was restarted.
         oom_kills_total: How often a container exited after the kernel had killed for memory.
         short_runs_s: Run times of the last containers that exited early; see `crash_loops`.
         service_revision: Its revision, which its logs need once it is unassigned; 0: unknown.
@@ -694,9 +694,13 @@ def _on_exited(
     exited_at = ClockReading(
         now.monotonic_s - event.report_delay_s, now.unix_s - event.report_delay_s
     )
-    return _end_attempt(
+    ended = _end_attempt(
         ended, to, format_exit_reason(event), rules, exited_at, is_own=event.is_caused_by_task
     )
+    has_lost_lease = not (event.is_caused_by_task or event.is_reboot)
+    if has_lost_lease and ended.next_attempt_unix_s:  # users see it; no restart policy counts it
+        return replace(ended, restarts_total=ended.restarts_total + 1)
+    return ended
 
 
 def format_exit_reason(event: ContainerExited) -> str:

@@ -6,6 +6,7 @@ import asyncio
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
+from dray.cluster.crash_loops import describe_interruption
 from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError, InvalidRequest
 from dray.model import ServiceKey
@@ -117,8 +118,9 @@ class ExplainHandler:
 
 def _is_failing(task: Task) -> bool:
     """Return whether a task has failed, is unhealthy, or has restarted."""
-    restarts = task.observed.restarts if task.observed else 0
-    return task.task_id is not None and (task.state in _FAILING_STATES or restarts > 0)
+    report = task.observed
+    has_restarted = report is not None and bool(report.restarts or describe_interruption(report))
+    return task.task_id is not None and (task.state in _FAILING_STATES or has_restarted)
 
 
 def _pending_explanations(tasks: list[Task]) -> tuple[PendingExplanation, ...]:

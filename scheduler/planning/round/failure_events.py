@@ -40,6 +40,7 @@ __all__ = [
     "verdict_events",
 ]
 
+NEWS_AGE_MAX_S: Final = 60.0  # an earlier leader has reported a restart that is older
 REPEAT_BACKOFF_INITIAL_S: Final = 30.0  # before the same problem of a service is reported again
 REPEAT_BACKOFF_MAX_S: Final = 3_600.0
 TRACKED_FAILURES_MAX: Final = 10_000  # the oldest are dropped
@@ -88,6 +89,7 @@ class TaskFailureEvents:
         attempts: Mapping[TaskId, AttemptReport],
         slot_of: Callable[[TaskId], SlotKey | None],
         now_s: float,
+        now_unix_s: float = 0.0,
     ) -> Iterator[EventDraft]:
         """Yield events for the problems that appeared since the last call.
 
@@ -95,6 +97,7 @@ class TaskFailureEvents:
             attempts: The newest attempts, as nodes reported them.
             slot_of: Returns the slot of a task; None: it is no longer assigned.
             now_s: Monotonic clock.
+            now_unix_s: Wall clock.
         """
         before, self._previous_attempts = self._previous_attempts, attempts
         grouped: dict[tuple[ServiceKey, _TaskProblem], list[tuple[SlotKey, AttemptReport]]] = {}
@@ -105,10 +108,14 @@ class TaskFailureEvents:
             for kind in _problems_of(report):
                 if _was_in_previous_report(before.get(task_id), report, kind):
                     continue
+                is_old = task_id not in before and now_unix_s - report.since_unix_s > NEWS_AGE_MAX_S
+                if kind is _TaskProblem.INTERRUPTED and is_old:
+                    continue
                 if (slot := slot_of(task_id)) is not None:
                     grouped.setdefault((slot.service_key, kind), []).append((slot, report))
         for (service, kind), members in grouped.items():
-            if self._claim_report_if_due(service, kind, now_s):
+            # dray's own stops are all recorded; a lease takes seconds to run out, so they are few.
+            if kind is _TaskProblem.INTERRUPTED or self._claim_report_if_due(service, kind, now_s):
                 yield _task_problem_event(kind, members)
 
     def _claim_report_if_due(self, service: ServiceKey, kind: _TaskProblem, now_s: float) -> bool:

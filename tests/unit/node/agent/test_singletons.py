@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from dray.cluster.crash_loops import describe_interruption, restart_count
 from dray.cluster.node_messages import GRANT_S, Grant, GrantClaim, GrantReply, GrantRequest
 from dray.model import AttemptState, RestartCondition, RestartPolicy, SlotKey
 from dray.node.agent.core.leases import LeaseTable
@@ -123,7 +124,9 @@ async def test_what_the_guard_has_ended_starts_again(
         await rig.assign(a_task(), entries=(ONE,))
         await rig.reached(S.PENDING, attempt=2)
         assert (await granted(rig)).claims == (GrantClaim(task_id(1), SLOT),)
-        await rig.reached(S.RUNNING, attempt=2)
+        report = await rig.reached(S.RUNNING, attempt=2)
+        assert (report.restarts, restart_count(report)) == (0, 1)
+        assert "its singleton lease expired" in describe_interruption(report)
 
 
 async def test_what_outlived_its_grant_and_its_guard_ends(rig: Rig, guard: SeenGuard) -> None:

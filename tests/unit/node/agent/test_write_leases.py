@@ -106,7 +106,7 @@ async def test_a_fenced_container_is_restarted(rig: Rig, engine: FakeEngine) -> 
     stop(report.container_id)
     async with rig.daemon():
         report = await rig.reached(AttemptState.RUNNING, attempt=3)
-        assert (report.restarts, report.restarts_total) == (0, 0)
+        assert (report.restarts, report.restarts_total) == (0, 2)
         engine.end(report.container_id, 0)
         assert not (await rig.reached(AttemptState.COMPLETED, attempt=3)).next_attempt_unix_s
 

@@ -132,3 +132,13 @@ def test_a_job_that_failed_is_told() -> None:
     }
     [event] = verdict_events(before, replace(before, job_verdicts=verdicts))
     assert event.message == "job shop/web.2 has failed: exit code 2: no database"
+
+
+@pytest.mark.parametrize(("age_s", "count"), [(5.0, 1), (3600.0, 0)])
+def test_a_new_leader_does_not_report_an_old_interruption_again(age_s, count):
+    """The task carries it for as long as its container runs."""
+    report = a_report(1, AttemptState.RUNNING, 2, interruption="its singleton lease expired")
+    events = TaskFailureEvents().collect_new_events(
+        {report.task_id: report}, lambda _: a_slot(), 0.0, report.since_unix_s + age_s
+    )
+    assert len(list(events)) == count
