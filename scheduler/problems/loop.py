@@ -18,6 +18,7 @@ from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.problems.core import data, databases, nodes, services
 from dray.scheduler.problems.core.operations import list_operation_symptoms
 from dray.scheduler.problems.core.relapses import RelapseWatch
+from dray.scheduler.problems.core.syncs import list_sync_symptoms
 from dray.scheduler.problems.core.tracking import ProblemTracker, Symptom
 from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.codec import encode
@@ -42,6 +43,7 @@ def list_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> list[Sympt
         "volumes": partial(data.list_replication_symptoms, snapshot),
         "databases": partial(databases.list_server_symptoms, snapshot),
         "operations": partial(list_operation_symptoms, snapshot),
+        "syncs": partial(list_sync_symptoms, state),
         "backups": partial(data.list_backup_symptoms, snapshot, now_unix_s),
         "certificates": partial(data.list_certificate_symptoms, snapshot, now_unix_s),
     }

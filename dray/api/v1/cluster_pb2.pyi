@@ -10048,7 +10048,7 @@ class Problem(_message.Message):
     IS_SILENCED_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-    replication, quorum, cluster, alerts and zone-down. Later releases may add more.
+    replication, quorum, cluster, alerts, zone-down and sync. Later releases may add more.
     """
     subject: _builtins.str
     """What has it, such as "shop/web" or "host1"."""

@@ -40,13 +40,30 @@ def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
         else:
             message = f"{describe_condition(name, node.condition)}: {node.condition_reason}"
             next_step = f"check the host; if it is gone for good, `dray node rm {name}`"
-            grace_s = DOWN_GRACE_S if node.condition is NodeCondition.DOWN else DISCONNECTED_GRACE_S
             problem = Problem("node-down", name, "", "", name, message, next_step)
-            yield Symptom("node-down", grace_s, problem)
-            if grace_s == DOWN_GRACE_S:  # the longer timer also runs while it changes condition
-                yield Symptom("node-down", DISCONNECTED_GRACE_S, problem)
+            # The longer timer also runs while it changes condition.
+            yield Symptom("node-down", DISCONNECTED_GRACE_S, problem)
+            if (down_s := _find_earlier_downtime_s(state, node)) is not None:
+                yield Symptom("node-down", DOWN_GRACE_S, problem, down_s)
     for zone, names in sorted(names_by_zone.items()):
         yield Symptom("zone-down", ZONE_GRACE_S, _describe_zone_outage(zone, names))
+
+
+def _find_earlier_downtime_s(state: ClusterState, node: Node) -> float | None:
+    """Return how long a node was away before this leader found it down; None: it is not down.
+
+    A new leader needs up to a minute to judge a node that has never connected to it.
+    """
+    is_down = node.condition is NodeCondition.DOWN
+    if node.info is not None:  # it has connected in this term
+        return 0.0 if is_down else None
+    leader, record = state.snapshot.leader, node.record
+    verdict = state.snapshot.node_verdicts.get(record.node_id)
+    times = [verdict.down_since_unix_s] if verdict and verdict.down_since_unix_s else []
+    if not (is_down or times):
+        return None
+    times += [max(leader.record.since_unix_s, record.created_unix_s)] if leader else []
+    return state.now_unix_s - min((state.now_unix_s, *times))
 
 
 def _describe_zone_outage(zone: str, names: list[str]) -> Problem:

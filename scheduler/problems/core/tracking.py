@@ -35,11 +35,13 @@ class Symptom:
         grace_s: It becomes a problem when it has been seen for this long without a gap. Until then
             it only keeps an existing one from ending.
         problem: Its description, without times.
+        earlier_s: How long it had lasted when this leader first saw it; that counts as grace.
     """
 
     topic: str
     grace_s: float
     problem: Problem
+    earlier_s: float = 0.0
 
     @property
     def key(self) -> _Key:
@@ -69,7 +71,10 @@ class ProblemTracker:
         `now_s` is monotonic, so that a jump of the wall clock opens and ends nothing.
         """
         by_timer = {(symptom.key, symptom.grace_s): symptom for symptom in symptoms}
-        self._seen_since_s = {timer: self._seen_since_s.get(timer, now_s) for timer in by_timer}
+        self._seen_since_s = {
+            timer: self._seen_since_s.get(timer, now_s - symptom.earlier_s)
+            for timer, symptom in by_timer.items()
+        }
         lasting = {_key_of(item) for item in log.problems if not item.problem.ended_unix_s}
         due: dict[_Key, Problem] = {}
         self.next_opening_s = math.inf

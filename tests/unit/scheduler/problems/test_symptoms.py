@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
@@ -34,14 +35,16 @@ from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.records import (
     CronVerdict,
+    NodeVerdict,
     ProjectRecord,
     RolloutVerdict,
     RunVerdict,
+    SyncRecord,
     VolumePin,
 )
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.views import BackupTargetSpec, EtcdStatus, RolloutState, RunHistory
+from dray.views import BackupTargetSpec, EtcdStatus, RolloutState, RunHistory, SyncSpec
 from tests.builders import (
     a_key,
     a_node,
@@ -50,6 +53,7 @@ from tests.builders import (
     a_slot,
     a_snapshot,
     a_task,
+    an_id,
     an_info,
     node_id,
     task_id,
@@ -228,3 +232,42 @@ def test_a_rollback_is_named(state):
     """Before the colon, where a target without logs gets it too."""
     (symptom,) = list_symptoms(build_state(**roll_out(state)), ())
     assert symptom.problem.message.partition(": ")[0].endswith("rolled back")
+
+
+def list_first_problems(state):
+    """Return the kinds of the problems that a new leader opens at its first poll."""
+    log = ProblemTracker().advance(ProblemLog(), list_symptoms(state, ()), 0.0, NOW_S)
+    return [item.problem.kind for item in log.problems]
+
+
+@pytest.mark.parametrize(
+    ("node", "down_s", "term_s", "is_open"),
+    [
+        (NodeObservation(NodeCondition.UNKNOWN, NOW_S), 31, 1, True),
+        (NodeObservation(NodeCondition.UNKNOWN, NOW_S), 10, 1, False),
+        (NodeObservation(NodeCondition.UNKNOWN, NOW_S), None, 60, False),
+        (NodeObservation(NodeCondition.DOWN, NOW_S), None, 60, True),
+        (DOWN, None, 60, False),
+    ],
+)
+def test_a_nodes_downtime_counts_across_a_leader_change(node, down_s, term_s, is_open):
+    """From the stored verdict, or from the election if the node has not connected since."""
+    verdicts = {node_id(1): NodeVerdict(node_id(1), NOW_S - down_s)} if down_s else {}
+    leader = SimpleNamespace(record=SimpleNamespace(since_unix_s=NOW_S - term_s))
+    state = build_state(node=node, node_verdicts=verdicts, leader=leader)
+    assert ("node-down" in list_first_problems(state)) == is_open
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({}, {}),
+        ({"problem": "the server refuses the key"}, {"sync": 300.0}),
+        ({"head_commit": "a" * 40}, {"sync": 600.0}),
+        ({"head_commit": "a" * 40, "is_paused": True}, {}),
+    ],
+)
+def test_a_sync_that_fails_or_lags_is_a_problem(changes, expected):
+    """Unless a user has paused it."""
+    sync = SyncRecord("shop", SyncSpec("https://git.test/shop", "main"), an_id(1), **changes)
+    assert find(syncs={"shop": sync}) == expected
