@@ -29,6 +29,7 @@ class View:
     contents: Mapping[Path, bytes] = field(default_factory=_AnyContent)
     environments: Mapping[str, Mapping[str, str | None]] = field(default_factory=dict)
     skipped_contents: frozenset[Path] = frozenset()
+    read_failures: Mapping[Path, tuple[str, str]] = field(default_factory=dict)
 
     def position_of(self, path: Path) -> Position | None:
         """Return no position: nothing comes from a file."""

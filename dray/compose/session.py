@@ -78,6 +78,7 @@ class LoadSession:
         resolver: Decrypts files and runs commands; None: both are refused.
         resolved_secrets: Keys of the secrets that were decrypted or came from a command.
         skipped_contents: Entries of inactive profiles that would need a key or a command.
+        read_failures: The reason and a hint for each entry whose file exists, but was not read.
         has_encrypted_variables: Whether an env file was encrypted.
     """
 
@@ -89,6 +90,7 @@ class LoadSession:
         self.resolver = resolver
         self.resolved_secrets: set[str] = set()
         self.skipped_contents: set[KeyPath] = set()
+        self.read_failures: dict[KeyPath, tuple[str, str]] = {}
         self.has_encrypted_variables = False
         self.problems = ProblemCollector()
         self.budget = SizeBudget()
@@ -160,22 +162,31 @@ class LoadSession:
             return 0, 0
         return max(content.count(b"\n"), content.count(b"\r")), len(content)
 
-    def read_optional(self, path: str, bytes_max: int) -> bytes | None:
-        """Return a file's content, or None if it is not there, not readable or too large.
+    def read_optional(
+        self, path: str, bytes_max: int, where: KeyPath, size_hint: str = ""
+    ) -> bytes | None:
+        """Return a file's content; None if it is missing, or `read_failures[where]` has a reason.
 
         Raises:
             LoadAborted: The project has read too much.
         """
-        if not _is_valid_path(path) or len(self.used_files) >= FILES_MAX:
+        if not _is_valid_path(path):
+            return None
+        if path not in self.used_files and len(self.used_files) >= FILES_MAX:
+            self.read_failures[where] = (f"the project has more than {FILES_MAX:,} files", "")
             return None
         if (path, bytes_max) not in self._optional_file_cache:
             try:
                 self._optional_file_cache[path, bytes_max] = self._file_system.read(path, bytes_max)
-            except DrayError:
+            except DrayError as error:
+                self.read_failures[where] = (error.message, error.hint)
                 return None
         content = self._optional_file_cache[path, bytes_max]
         self._count_bytes_read(len(content or b""), None, "")
-        if content is None or len(content) > bytes_max:
+        if content is None:
+            return None
+        if len(content) > bytes_max:
+            self.read_failures[where] = (f"{path} is larger than {bytes_max:,} bytes", size_hint)
             return None
         self.used_files[path] = None
         return content

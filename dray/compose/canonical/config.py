@@ -60,6 +60,7 @@ class CanonicalProject:
         local_sources: Bind mount sources that were written relative to this host.
         resolved_secrets: Keys of the secrets that were decrypted or came from a command.
         skipped_contents: Entries of inactive profiles that would need a key or a command.
+        read_failures: The reason and a hint for each entry whose file exists, but was not read.
         has_encrypted_variables: Whether an env file was encrypted.
     """
 
@@ -75,6 +76,7 @@ class CanonicalProject:
     resolved_secrets: frozenset[str] = frozenset()
     skipped_contents: frozenset[KeyPath] = frozenset()
     has_encrypted_variables: bool = False
+    read_failures: Mapping[KeyPath, tuple[str, str]] = field(default_factory=dict)
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
@@ -192,6 +194,7 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         frozenset(session.resolved_secrets),
         frozenset(session.skipped_contents),
         session.has_encrypted_variables,
+        session.read_failures,
     )
 
 
@@ -380,7 +383,9 @@ def _read_seccomp_profiles(
     for name, service in config["services"].items():
         for index, option in enumerate(service.get("security_opt") or ()):
             if (path := seccomp_profile_path(option)) is not None:
-                content = session.read_optional(posixpath.join(directory, path), ENV_FILE_BYTES_MAX)
+                where = ("services", name, "security_opt", index)
+                full_path = posixpath.join(directory, path)
+                content = session.read_optional(full_path, ENV_FILE_BYTES_MAX, where)
                 if content is not None:
-                    profiles["services", name, "security_opt", index] = content
+                    profiles[where] = content
     return profiles

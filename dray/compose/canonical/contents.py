@@ -76,7 +76,11 @@ def _read_content(session: LoadSession, path: KeyPath, entry: MarkedDict) -> byt
         return str(entry["content"]).encode()
     if path in session.contents_from_variables and "environment" in entry:
         return session.contents_from_variables[path]
-    return session.read_optional(entry["file"], ENV_FILE_BYTES_MAX) if entry.get("file") else None
+    if not entry.get("file"):
+        return None
+    # A file that is encrypted is larger than its content.
+    size_hint = f"the limit of a config or secret is {CONFIG_OR_SECRET_BYTES_MAX:,} bytes"
+    return session.read_optional(entry["file"], ENV_FILE_BYTES_MAX, path, size_hint)
 
 
 def _needs_resolver(section: str, entry: MarkedDict, content: bytes | None) -> bool:

@@ -70,6 +70,10 @@ class _RewrittenConfigView:
     def skipped_contents(self) -> frozenset[Path]:
         return self.view.skipped_contents
 
+    @property
+    def read_failures(self) -> Mapping[Path, tuple[str, str]]:
+        return self.view.read_failures
+
     def position_of(self, path: Path) -> Position | None:
         return self.view.position_of(path)
 

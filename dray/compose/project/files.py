@@ -126,7 +126,8 @@ def _describe_missing_content(cursor: ConfigCursor, sources: list[str]) -> tuple
     source = cursor.child(sources[0]).as_str()
     if sources[0] == "environment":
         return f"the variable {source} is not set", f"export {source}, or add it to .env"
-    return f"there is no file {source}", "create it, or fix the path"
+    missing = f"there is no file {source}", "create it, or fix the path"
+    return cursor.state.canonical.read_failures.get(cursor.path, missing)
 
 
 def _parse_template_driver(cursor: ConfigCursor) -> str:

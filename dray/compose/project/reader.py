@@ -46,6 +46,7 @@ class CanonicalView(Protocol):
         environments: Variables that a service's `env_file` gives it, by the service's name; its
             `environment` wins over them.
         skipped_contents: Entries of inactive profiles that would need a key or a command.
+        read_failures: The reason and a hint for each entry whose file exists, but was not read.
     """
 
     @property
@@ -59,6 +60,9 @@ class CanonicalView(Protocol):
 
     @property
     def skipped_contents(self) -> frozenset[Path]: ...  # noqa: D102
+
+    @property
+    def read_failures(self) -> Mapping[Path, tuple[str, str]]: ...  # noqa: D102
 
     def position_of(self, path: Path) -> Position | None:
         """Return the source position of a path, or of its nearest ancestor."""

@@ -208,7 +208,8 @@ def _inline_seccomp_profile(cursor: ConfigCursor) -> str:
         return cursor.as_str()
     content = cursor.state.canonical.contents.get(cursor.path)
     if content is None:
-        cursor.report_deploy_error(f"there is no file {path}", "create it, or fix the path")
+        missing = f"there is no file {path}", "create it, or fix the path"
+        cursor.report_deploy_error(*cursor.state.canonical.read_failures.get(cursor.path, missing))
         return ""
     try:
         return f"seccomp={json.dumps(json.loads(content), separators=(',', ':'))}"

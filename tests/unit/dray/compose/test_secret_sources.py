@@ -293,3 +293,16 @@ def test_a_build_gets_the_plaintext_in_a_variable(checkout):
     loaded = checkout.load(compose, encrypt("\0"))
     with pytest.raises(FailedPrecondition, match="binary"):
         _pass_resolved_secrets(loaded, loaded.builds[0])
+
+
+@pytest.mark.parametrize(
+    "compose",
+    [WITH_SECRET + "{file: NAME}", "services: {web: {image: web, security_opt: [seccomp=NAME]}}"],
+)
+@pytest.mark.parametrize(("name", "cause"), [("file", "is larger than"), ("sub", "not a file")])
+def test_a_file_that_cannot_be_used_is_not_called_missing(checkout, compose, name, cause):
+    """The refusal names the cause."""
+    (checkout.directory / "sub").mkdir()
+    path = checkout.write(compose.replace("NAME", name), "x" * (2**20 + 1))
+    (refusal,) = load(LoadRequest((path,)), DiskFiles()).refusals
+    assert cause in refusal.message
