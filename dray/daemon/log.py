@@ -51,6 +51,7 @@ FIELDS: Final[Mapping[str, str]] = {
     "count": "how many, of what the event names",
     "created": "tasks created by a round, as committed",
     "delay_ms": "how long something is put off",
+    "details": "the options of a call, as name=value",
     "duration_ms": "how long the unit of work took",
     "epoch": "term of the leader, `generation/create revision`",
     "error": "what went wrong, for people",

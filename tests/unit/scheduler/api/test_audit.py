@@ -1,5 +1,7 @@
 """The audit log says what a call changes."""
 
+import pytest
+
 from dray.api.v1 import cluster_pb2
 from dray.scheduler.api.audit import extract_request_fields
 
@@ -21,3 +23,37 @@ def test_removed_volumes_are_named():
     """With their node."""
     request = cluster_pb2.RemoveStorageRequest(node="n1", removal={"volumes": ["shop_db", "x"]})
     assert extract_request_fields(request, "") == {"node": "n1", "volume": "shop_db,x"}
+
+
+@pytest.mark.parametrize(
+    ("request_", "details"),
+    [
+        (
+            cluster_pb2.RemoveProjectRequest(write={"dry_run": True}, remove_volumes=True),
+            "dry_run=True remove_volumes=True",
+        ),
+        (
+            cluster_pb2.ScaleServicesRequest(scales=[{"service": "web", "replicas": 3}]),
+            "scales=(service=web replicas=3)",
+        ),
+        (
+            cluster_pb2.UpdateNodeRequest(
+                labels_removed=["a", "b"], availability="AVAILABILITY_DRAIN"
+            ),
+            "labels_removed=a,b availability=availability_drain",
+        ),
+        (
+            cluster_pb2.SetAlertTargetRequest(target={"name": "chat"}, url="https://x.test/token"),
+            "name=chat",
+        ),
+        (
+            cluster_pb2.SetBackupTargetRequest(
+                name="s3", spec={"url": "s3://key@x.test"}, credentials={"passphrase": "hidden"}
+            ),
+            "name=s3",
+        ),
+    ],
+)
+def test_the_options_of_a_change_are_named_without_credentials(request_, details):
+    """A dry run is told from a real one."""
+    assert extract_request_fields(request_, "") == {"details": details}
