@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from dray.model import (
     JOB_KINDS,
@@ -12,16 +12,29 @@ from dray.model import (
     ServiceKey,
     ServiceRecord,
 )
+from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.planning.reconcile.limits.dependencies import WAIT_PREFIX
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState, SlotState, Task
-
-if TYPE_CHECKING:
-    from dray.scheduler.api.core.state import ClusterState
 
 __all__ = ["describe_dead_dependency"]
 
 
-def describe_dead_dependency(state: ClusterState, key: ServiceKey) -> str:
+class _State(Protocol):
+    """The part of `ClusterState` that this module reads."""
+
+    @property
+    def snapshot(self) -> Snapshot: ...
+
+    @property
+    def leader_state(self) -> LeaderState | None: ...
+
+    def tasks_of(self, key: ServiceKey) -> list[Task]: ...
+
+    def count_failed_slots(self, key: ServiceKey, tasks: list[Task]) -> int: ...
+
+
+def describe_dead_dependency(state: _State, key: ServiceKey) -> str:
     """Return why the start or update of a service cannot go on without a user; empty: it can."""
     queue = [key]
     for current in queue:
@@ -40,7 +53,7 @@ def describe_dead_dependency(state: ClusterState, key: ServiceKey) -> str:
     return ""
 
 
-def _is_waiting(state: ClusterState, key: ServiceKey) -> bool:
+def _is_waiting(state: _State, key: ServiceKey) -> bool:
     """Return whether the planner holds a service back; one that is deployed never waits."""
     notes = state.leader_state.planning_notes if state.leader_state else {}
     rollout = state.snapshot.rollouts.get(key)
@@ -50,7 +63,7 @@ def _is_waiting(state: ClusterState, key: ServiceKey) -> bool:
     return note.startswith(WAIT_PREFIX) or message.startswith(WAIT_PREFIX)
 
 
-def _describe_fate(state: ClusterState, dependency: Dependency, record: ServiceRecord) -> str:
+def _describe_fate(state: _State, dependency: Dependency, record: ServiceRecord) -> str:
     """Return why a dependency will never meet its condition; empty: it may."""
     key = ServiceKey(record.project, record.spec.name)
     tasks = state.tasks_of(key)
