@@ -29,7 +29,14 @@ from dray.docker_api.core.task_history import get_api_task_id, split_into_swarm_
 from dray.docker_api.core.values import Json
 from dray.docker_api.guarded_engine import GuardedEngine
 from dray.docker_api.replies import HandlerResult, Reply, json_reply
-from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
+from dray.errors import (
+    DeadlineExceeded,
+    DrayError,
+    NotFound,
+    PermissionDenied,
+    Unavailable,
+    Unimplemented,
+)
 from dray.model import ServiceKey
 from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
 from dray.views import Node, Service, Task
@@ -327,7 +334,9 @@ class ReadHandlers:
         filters = parse_filters(target.get_query_value("filters"))
         if "swarm" not in filters.get("scope", ("swarm",)):
             return None
-        entries = filter_entries("network", await self._fetch_network_entries(), filters)
+        is_required = "local" not in filters.get("scope", ("local",))
+        entries = await self._fetch_network_entries(is_required=is_required)
+        entries = filter_entries("network", entries, filters)
         networks = [entry.json for entry in entries]
         try:
             reply = await self._engine.request("GET", target.uri)
@@ -399,14 +408,24 @@ class ReadHandlers:
                 raise
             return None
 
-    async def _fetch_network_entries(self) -> list[Entry]:
-        """Return the cluster's networks; none if it is unavailable, so local ones still work."""
+    async def _fetch_network_entries(self, *, is_required: bool = False) -> list[Entry]:
+        """Return the cluster's networks; none if it is unavailable, so local ones still work.
+
+        Raises:
+            Unavailable: It is, and the caller wants no local ones, or has no access to them.
+        """
         try:
             async with asyncio.timeout(_NETWORKS_TIMEOUT_S), self._cluster.client() as client:
                 record = await self._cluster.get_cluster_record(client)
                 projects = await self._cluster.fetch_projects(client)
                 all_services = (await client.list_services()).services
-        except (DrayError, TimeoutError):  # unreachable, or the caller lacks permission
+        except (Unavailable, DeadlineExceeded, TimeoutError) as error:
+            if is_required or self._engine.is_hidden:
+                raise Unavailable(
+                    "the cluster does not respond, so its networks are unknown"
+                ) from error
+            return []
+        except DrayError:  # the caller lacks permission
             return []
         names = {stored.spec.name: ProjectResources.from_spec(stored.spec) for stored in projects}
         used = {

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.errors import DrayError
-from dray.model import Availability, SlotKey
+from dray.model import Availability, NodeCondition, SlotKey
 from dray.views import PlannedActionKind, SlotState
 
 if TYPE_CHECKING:
@@ -19,6 +19,10 @@ __all__ = ["DrainProblems", "predict_drain_problems"]
 STORAGE_TIMEOUT_S: Final = 2.0  # a node is often drained because it does not respond
 _ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
 _NAMES_SHOWN_MAX: Final = 3
+_VOLUMES_UNKNOWN_WARNING: Final = (
+    "the node did not list its volumes; tasks that have anonymous ones will start on another "
+    "node without their data"
+)
 
 
 class DrainProblems(NamedTuple):
@@ -62,20 +66,19 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
             if task.node_id != existing.record.node_id and task.state in _ACTIVE_STATES
         }
         staying = [slot for slot in staying if slot not in succeeded]
-    with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
-    return DrainProblems(
-        _describe_unmovable_tasks(staying) if staying else "",
-        _describe_data_left_behind(with_data) if with_data else "",
-    )
+    is_ready = existing.condition is NodeCondition.READY
+    try:
+        with_data = moving & await _slots_with_anonymous_volumes(client, node) if moving else set()
+        left_behind = _describe_data_left_behind(with_data) if with_data else ""
+    except (DrayError, TimeoutError):
+        left_behind = _VOLUMES_UNKNOWN_WARNING if is_ready else ""  # else its tasks move anyway
+    return DrainProblems(_describe_unmovable_tasks(staying) if staying else "", left_behind)
 
 
 async def _slots_with_anonymous_volumes(client: Client, node: str) -> set[SlotKey]:
-    """Return the slots that mount an anonymous volume on a node; none if it does not respond."""
-    try:
-        async with asyncio.timeout(STORAGE_TIMEOUT_S):
-            storage = await client.list_storage(node)
-    except (DrayError, TimeoutError):
-        return set()
+    """Return the slots that mount an anonymous volume on a node."""
+    async with asyncio.timeout(STORAGE_TIMEOUT_S):
+        storage = await client.list_storage(node)
     return {
         SlotKey(volume.project, key.service, key.slot)
         for volume in storage.volumes

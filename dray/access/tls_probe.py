@@ -19,7 +19,7 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.tls import Tls
 
-__all__ = ["ProbeResult", "probe_scheduler"]
+__all__ = ["HandshakeStalled", "ProbeResult", "probe_scheduler"]
 
 _PROBE_TIMEOUT_S: Final = 5.0  # for connecting, and for each response
 _VALIDITY_ERROR_CODES: Final = frozenset({9, 10})  # OpenSSL: certificate not yet valid, expired
@@ -36,6 +36,10 @@ class ProbeResult(enum.Enum):
     """A scheduler of that cluster, which does not accept the certificate."""
     OTHER_CLUSTER = "others"
     """A scheduler of another cluster."""
+
+
+class HandshakeStalled(Unavailable):
+    """The address accepts connections, but its server does not finish the TLS handshake."""
 
 
 def probe_scheduler(address: HostPort, tls: Tls) -> ProbeResult:
@@ -67,11 +71,7 @@ def probe_scheduler(address: HostPort, tls: Tls) -> ProbeResult:
                 return ProbeResult.OTHER_CLUSTER
             raise _make_not_scheduler_error(address) from error
         except TimeoutError as error:
-            raise Unavailable(
-                f"{address} accepts connections, but does not respond",
-                retryable=False,
-                hint="retry; if it lasts, check the load and the scheduler's log on that host",
-            ) from error
+            raise _make_stalled_error(address) from error
         except OSError as error:
             if getattr(error, "reason", "") == "WRONG_VERSION_NUMBER":
                 raise _make_no_tls_error(address) from error
@@ -116,8 +116,18 @@ def _fetch_server_certificate(address: HostPort) -> bytes:
     try:
         with _connect(address) as plain, context.wrap_socket(plain) as connection:
             return connection.getpeercert(binary_form=True) or b""
+    except TimeoutError as error:
+        raise _make_stalled_error(address) from error
     except OSError:
         return b""
+
+
+def _make_stalled_error(address: HostPort) -> DrayError:
+    return HandshakeStalled(
+        f"{address} accepts connections, but does not respond",
+        retryable=False,
+        hint="retry; if it lasts, check the load and the scheduler's log on that host",
+    )
 
 
 def _make_not_scheduler_error(address: HostPort) -> DrayError:

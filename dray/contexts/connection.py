@@ -59,7 +59,7 @@ async def open_connection(
                 error.hint = "; ".join(filter(None, (error.hint, f"to log in: {LOGIN_HINT}")))
             if saved is None or tls is None or error.retryable:
                 raise
-            await _diagnose_connection(saved, client.channels.host, tls)
+            error.hint = await _diagnose_connection(saved, client.channels.host, tls) or error.hint
             other = f"to use another manager: `dray --context {saved.name} --host ADDRESS status`"
             error.hint = "; ".join(filter(None, (error.hint, other)))
             raise
@@ -77,19 +77,21 @@ def _expired_login_error(saved: SavedContext) -> DrayError:
     )
 
 
-async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) -> None:
-    """Probe the scheduler and raise a more specific error, if the probe finds one.
+async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) -> str:
+    """Probe the scheduler; raise a more specific error, or return a better hint if there is one.
 
     Raises:
         DrayError: What is wrong.
     """
-    from dray.access.tls_probe import ProbeResult, probe_scheduler
+    from dray.access.tls_probe import HandshakeStalled, ProbeResult, probe_scheduler
 
     hint = f"log in again, with a token from an admin: `dray login {host}`; {RECOVER_ADMIN_HINT}"
     try:
         result = await asyncio.to_thread(probe_scheduler, host, tls)
+    except HandshakeStalled as stalled:
+        return f"{stalled.message}: {stalled.hint}"
     except Unavailable:
-        return  # the original error already says so
+        return ""  # the original error already says so
     match result:
         case ProbeResult.OTHER_CLUSTER:
             raise FailedPrecondition(
@@ -100,4 +102,4 @@ async def _diagnose_connection(saved: SavedContext, host: HostPort, tls: Tls) ->
                 f"{host} does not accept the certificate of the context {saved.name}", hint=hint
             )
         case ProbeResult.ACCEPTED:
-            return
+            return ""
