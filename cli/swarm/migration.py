@@ -103,7 +103,10 @@ class Migrator:
                 await self._swarm.stop(paused.values())
                 started = _with_port_takeover(projects, PublishMode.HOST)
                 ran_s = await self._apply_and_wait(
-                    started, credentials, _exclude_zero_replica_services(step, paused)
+                    started,
+                    credentials,
+                    _exclude_zero_replica_services(step, paused),
+                    ignores_ports=True,
                 )
                 pause_s = max(0.0, ran_s - started_s)  # nothing may have had to run
             await self._apply_and_wait(_with_port_takeover(projects, *PublishMode), credentials)
@@ -186,11 +189,11 @@ class Migrator:
             if services:
                 parts.append(dataclasses.replace(project, services=tuple(services)))
         if not paused:
-            await self._apply_and_wait(parts, credentials)
+            await self._apply_and_wait(parts, credentials, ignores_ports=True)
             return
         try:
             async with asyncio.timeout(_EARLY_START_TIMEOUT_S):
-                await self._apply_and_wait(parts, credentials)
+                await self._apply_and_wait(parts, credentials, ignores_ports=True)
         except (TimeoutError, FailedPrecondition):
             pass
 
@@ -199,6 +202,8 @@ class Migrator:
         projects: Iterable[ProjectSpec],
         credentials: Mapping[str, bytes],
         awaited: Collection[tuple[str, str]] = (),
+        *,
+        ignores_ports: bool = False,
     ) -> float:
         """Apply projects, and wait until they converge.
 
@@ -206,6 +211,7 @@ class Migrator:
             projects: The projects.
             credentials: The registry logins for the nodes.
             awaited: The (project, service) pairs whose start time is returned.
+            ignores_ports: The Swarm still listens on the ports in ingress mode.
 
         Returns:
             When all awaited services first ran (monotonic); 0 if there were none.
@@ -222,7 +228,7 @@ class Migrator:
                 for service in reply.services
                 if service.kind not in (ChangeKind.REMOVED, ChangeKind.KEPT)
             }
-            applied.append((project.name, RolloutTracker(wanted)))
+            applied.append((project.name, RolloutTracker(wanted, ignores_ports=ignores_ports)))
         running_since_s = 0.0
         for name, progress in applied:
             project_awaited = {service for project, service in awaited if project == name}

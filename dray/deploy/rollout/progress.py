@@ -84,18 +84,25 @@ class RolloutTracker:
     """Tracks the services that a command waits for."""
 
     def __init__(
-        self, wanted: Mapping[str, int], *, is_promotion: bool = False, is_scaling: bool = False
+        self,
+        wanted: Mapping[str, int],
+        *,
+        is_promotion: bool = False,
+        is_scaling: bool = False,
+        ignores_ports: bool = False,
     ) -> None:
         """Wait for these services, by name, to converge at these revisions or newer ones.
 
         An update that waits for manual promotion counts as converged, unless the command is that
         promotion (`is_promotion`). A command that only sets replica counts (`is_scaling`) does not
-        fail because of a rollback: it waits for the replicas of the restored revision.
+        fail because of a rollback: it waits for the replicas of the restored revision. With
+        `ignores_ports`, a service need not have its ports: they are taken over afterwards.
         """
         self._requested_revisions = dict(wanted)
         self._awaited_revisions = dict(wanted)  # with the failed jobs that those wait for
         self._is_promotion = is_promotion
         self._is_scaling = is_scaling
+        self._ignores_ports = ignores_ports
         self._services: dict[str, Service] = {}
         self._last_line_by_service: dict[str, str] = {}
         self._crash_tracker = CrashTracker()
@@ -246,6 +253,8 @@ class RolloutTracker:
             return WaitOutcome.CRASH_LOOP  # an update has its own failure action
         if is_job_finished(service):
             return WaitOutcome.FAILED
+        if self._ignores_ports and service.unpublished_nodes:
+            return WaitOutcome.CONVERGED if _lacks_only_ports(service) else WaitOutcome.PENDING
         return WaitOutcome.BLOCKED if service.blocked_reason else WaitOutcome.PENDING
 
     def _awaits_promotion(self, service: Service) -> bool:
@@ -362,6 +371,13 @@ def is_job_finished(service: Service) -> bool:
     completed = sum(slots.count for slots in service.slots if slots.state is SlotState.COMPLETED)
     is_over = service.failed > 0 and service.failed + completed >= service.desired
     return service.is_converged or is_over
+
+
+def _lacks_only_ports(service: Service) -> bool:
+    if service.watched_until_unix_s or _rollout_in_progress(service) is not None:
+        return False
+    is_up = _running_or_completed_count(service) == _slot_count(service) == service.desired
+    return is_up and all(problem.startswith("not published on ") for problem in service.problems)
 
 
 def _awaited_jobs(service: Service, revision: int) -> list[str]:

@@ -281,6 +281,25 @@ def test_a_blocked_service_ends_the_wait_and_its_cause_is_named_first() -> None:
     assert progress.problem_lines()[0] == f"api: {api.blocked_reason}"
 
 
+@pytest.mark.parametrize(
+    ("changes", "outcome"),
+    [
+        ({}, WaitOutcome.CONVERGED),
+        ({"watched_until_unix_s": 5.0}, WaitOutcome.PENDING),
+        ({"problems": ("its health check has not succeeded yet",)}, WaitOutcome.PENDING),
+    ],
+)
+def test_ports_that_are_taken_over_later_are_not_waited_for(
+    changes: dict[str, object], outcome: WaitOutcome
+) -> None:
+    """A stack starts beside the Swarm, which still listens on them; all else is waited for."""
+    web = a_service_view(state=SlotState.RUNNING, problems=("not published on node n1: in use",))
+    web = replace(web, blocked_reason="in use", unpublished_nodes=1, **changes)
+    progress = RolloutTracker({"web": 1}, ignores_ports=True)
+    progress.apply_changes([ObjectChange(service=web)])
+    assert progress.outcome() is outcome
+
+
 def test_an_update_is_told_by_what_is_updated() -> None:
     """All replicas run all the time; how many of the old ones are left is what matters."""
     service = a_service_view(revision=2, state=SlotState.RUNNING)
