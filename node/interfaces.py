@@ -29,6 +29,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, TaskId
+from dray.node.core.running_requests import TcpConnection
 from dray.node.runtime.interface import ContainerNetwork
 
 __all__ = [
@@ -209,6 +210,14 @@ class NodeNetwork(Protocol):
 
         Raises:
             DrayError: They cannot be counted.
+        """
+        ...
+
+    async def list_connections(self, pid: int) -> list[TcpConnection]:
+        """Return those connections with their counters, which takes longer.
+
+        Raises:
+            DrayError: They cannot be read.
         """
         ...
 

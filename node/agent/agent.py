@@ -21,6 +21,7 @@ from dray.model import (
     SlotKey,
     TaskSpecEntry,
 )
+from dray.model.project import has_data
 from dray.names import ClusterId, NodeId, TaskId, job_of_run
 from dray.node.agent.core.adoption import (
     adopt_task,
@@ -218,6 +219,7 @@ class Agent:
             *(self._wake_runner, parts.discovery, settings.node_id, parts.clock),
         )
         self._cached_specs: dict[tuple[ServiceKey, int], TaskSpecEntry] = {}
+        self._departed: dict[TaskId, AttemptSpec] = {}  # no longer assigned, and stopping
         self._runners: dict[TaskId, TaskRunner] = {}
         self._task_group: asyncio.TaskGroup | None = None
         self._ignored_container_ids: set[str] = set()  # containers of no task, each logged once
@@ -316,6 +318,7 @@ class Agent:
             if not state.service_revision:  # stored by an earlier release, or adopted
                 revision = self._get_revision(state.task_id)
                 self.tasks.replace_state(replace(state, service_revision=revision))
+        self._departed = self._list_departed(assigned, change.to_stop)
         self.assigned = assigned
         # Again: adoption may have found unknown containers meanwhile.
         change = diff_assignment(assigned, before, self.tasks.states, self.tasks.orphan_ids)
@@ -337,6 +340,21 @@ class Agent:
                 self.tasks.apply_event(task_id, ImageSourceChanged())
                 self._wake_runner(task_id)
         self.tasks.changed.notify()
+
+    def _list_departed(
+        self, assigned: AssignedTasks, to_stop: Iterable[TaskId]
+    ) -> dict[TaskId, AttemptSpec]:
+        """Return the specs of tasks that were replaced while the node was away, for their drain.
+
+        A singleton or a task with data gets none: its successor already runs.
+        """
+        states = (self.tasks.states.get(key) for key in to_stop if key not in assigned.tasks)
+        return {
+            work.task.task_id: work
+            for work in map(self.get_attempt_spec, filter(None, states))
+            if work.spec_entry.service_revision
+            and not (work.spec_entry.singleton or has_data(work.spec_entry.template.container))
+        }
 
     def _mark_assignment_confirmed(self) -> None:
         self._assignment_confirmed.set()
@@ -378,7 +396,7 @@ class Agent:
                 return AttemptSpec(
                     self.cluster_id, name, task, entry, parts, state.attempt, node_id, version
                 )
-        return make_placeholder_attempt(
+        return self._departed.get(state.task_id) or make_placeholder_attempt(
             self.cluster_id, name, state.task_id, state.slot, state.attempt
         )
 
@@ -896,7 +914,9 @@ class Agent:
         if self.assigned is self._published_assignment and serving == self._published_states:
             return
         self._published_assignment, self._published_states = self.assigned, serving
-        facts = build_service_facts(self.assigned, serving, self._settings.address)
+        facts = build_service_facts(
+            self.assigned, serving, self._settings.address, self._departed.values()
+        )
         discovery = self._parts.discovery
         preferences = list_zone_preferences(self.assigned)
         for service in sorted(preferences ^ self._zone_preferences):

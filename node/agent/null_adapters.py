@@ -28,6 +28,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.node.agent.tasks.task_table import ChangeSignal
+from dray.node.core.running_requests import TcpConnection
 from dray.node.interfaces import AttachRefused, NetworkConfig, TaskNetworkAttachment
 from dray.node.runtime.interface import ContainerNetwork
 from dray.node.runtime.interface import HostPortBinding as ForwardedPort
@@ -72,6 +73,10 @@ class SingleDockerNetwork:
     async def count_connections(self, pid: int) -> int:
         """Return 0: connections are not counted."""
         return 0
+
+    async def list_connections(self, pid: int) -> list[TcpConnection]:
+        """Return none."""
+        return []
 
     async def is_listening(self, pid: int) -> bool:
         """Return True without checking."""

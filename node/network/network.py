@@ -33,6 +33,7 @@ from dray.model import (
     TaskTemplate,
 )
 from dray.names import TaskId
+from dray.node.core.running_requests import TcpConnection
 from dray.node.interfaces import (
     AttachRefused,
     Discovery,
@@ -67,7 +68,11 @@ from dray.node.network.ipv6.containers import ContainerConnector
 from dray.node.network.ipv6.host import is_ipv6_enabled
 from dray.node.network.ipv6.node_ipv6 import NodeIpv6
 from dray.node.network.linux import kernel
-from dray.node.network.linux.container_sockets import count_open_connections, is_listening
+from dray.node.network.linux.container_sockets import (
+    count_open_connections,
+    is_listening,
+    list_inbound_connections,
+)
 from dray.node.network.linux.firewalld import add_tunnel_to_trusted_zone
 from dray.node.network.linux.kernel_events import NetworkWatcher
 from dray.node.network.linux.legacy_bpf import detach_legacy_bpf
@@ -441,6 +446,10 @@ class OverlayNetwork:
     async def count_connections(self, pid: int) -> int:
         """Count the open connections to a container; see `NodeNetwork.count_connections`."""
         return await self._host_worker.run(count_open_connections, pid)
+
+    async def list_connections(self, pid: int) -> list[TcpConnection]:
+        """Return the open connections to a container; see `NodeNetwork.list_connections`."""
+        return await self._host_worker.run(list_inbound_connections, pid)
 
     async def is_listening(self, pid: int) -> bool:
         """Return whether a container takes connections; see `NodeNetwork.is_listening`."""

@@ -23,6 +23,7 @@ from dray.model import (
     TaskSpecEntry,
 )
 from dray.node.agent.core.assignment import AssignedTasks
+from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import TaskState
 from dray.node.dns.core.zone import DnsClient
 
@@ -43,7 +44,10 @@ CONSECUTIVE_FAILURES_MAX: Final = 3  # consecutive ones, after which the endpoin
 
 
 def build_service_facts(
-    assigned: AssignedTasks, states: Iterable[TaskState], node_address: str
+    assigned: AssignedTasks,
+    states: Iterable[TaskState],
+    node_address: str,
+    departed: Iterable[AttemptSpec] = (),
 ) -> Mapping[ServiceKey, ServiceFacts]:
     """Return what the node publishes, by service, for all services that it has a task of.
 
@@ -51,6 +55,7 @@ def build_service_facts(
         assigned: The node's assigned tasks.
         states: Its tasks.
         node_address: Address of containers with `network_mode: host`.
+        departed: Tasks that are no longer assigned, and drain; peers keep their connections.
     """
     by_id = {state.task_id: state for state in states}
     entries: dict[ServiceKey, TaskSpecEntry] = {}
@@ -64,6 +69,18 @@ def build_service_facts(
         if state is not None and (has_endpoint(state) or is_restarting_soon(state)):
             parts = assigned.get_project_parts(task.slot.project)
             endpoints[entry.service].append(build_endpoint(task, entry, parts, state, node_address))
+    for work in departed:
+        state = by_id.get(work.task.task_id)
+        if state is not None and has_endpoint(state):
+            entry, parts = work.spec_entry, work.project_parts
+            endpoints[entry.service].append(
+                build_endpoint(work.task, entry, parts, state, node_address)
+            )
+            # It claims no VIP, port or address: they may belong to another service by now.
+            template = replace(entry.template, networks=())
+            entries.setdefault(
+                entry.service, TaskSpecEntry(entry.service, ServiceRevision(0), template)
+            )
     return {
         service: ServiceFacts(
             entry.service_revision,

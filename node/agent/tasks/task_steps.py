@@ -55,6 +55,7 @@ from dray.node.agent.tasks.images import PeerImageFetcher, TaskImageProvider, ca
 from dray.node.agent.tasks.platforms import PlatformChecker
 from dray.node.agent.tasks.stopping import stop_container
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
+from dray.node.core.running_requests import has_running_request
 from dray.node.core.volumes import VolumePlan, build_volume_request, plan_volumes
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
 from dray.node.runtime.core.output_tail import OUTPUT_BYTES_MAX, format_output_tail
@@ -637,14 +638,14 @@ class TaskStepExecutor:
             ContainerState.PAUSED,
         ):
             return ContainerStopped()
-        spec = work.spec_entry.template.container
         has_others = False
         if state.started_unix_s:
             has_others = await self._context.wait_for_endpoint_withdrawal(
                 work.task.slot.service_key
             )
-        if has_others and state.address and decision.cause.is_graceful:
-            await self._drain_connections(container.pid, spec.stop_grace_s)
+        if state.address and decision.cause.is_graceful:
+            with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
+                await self._drain(work, container.pid, has_others=has_others)
         await self._stop_container(work, container_id, decision)
         await self._anonymous_volumes.record_volume_use(work, container_id)
         return ContainerStopped()
@@ -653,15 +654,25 @@ class TaskStepExecutor:
         spec = work.spec_entry.template.container
         await stop_container(self._runtime, self._clock, container_id, spec, decision)
 
-    async def _drain_connections(self, pid: int, grace_s: float) -> None:
-        """Wait until a container has no TCP connections left, for at most its grace period."""
-        deadline_at_s = self._clock.monotonic_s() + grace_s
-        with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
-            while await self._network.count_connections(pid):
-                remaining_s = deadline_at_s - self._clock.monotonic_s()
-                if remaining_s <= 0:
-                    return
-                await self._clock.sleep(min(remaining_s, DRAIN_POLL_INTERVAL_S))
+    async def _drain(self, work: AttemptSpec, pid: int, *, has_others: bool) -> None:
+        """Wait for a container's clients, for at most its grace period.
+
+        If other replicas take over, until it has no connection; otherwise until no request runs.
+        """
+        entry, first = work.spec_entry, None
+        if not has_others and not entry.service_revision:
+            return  # a placeholder: its successor may be writing the same data
+        deadline_at_s = self._clock.monotonic_s() + entry.template.container.stop_grace_s
+        while (remaining_s := deadline_at_s - self._clock.monotonic_s()) > 0:
+            if has_others:
+                is_busy = await self._network.count_connections(pid) > 0
+            else:
+                connections = await self._network.list_connections(pid)
+                first = first or {connection.socket_id: connection for connection in connections}
+                is_busy = has_running_request(connections, first, is_proxied=entry.has_ingress)
+            if not is_busy:
+                return
+            await self._clock.sleep(min(remaining_s, DRAIN_POLL_INTERVAL_S))
 
     # ---- clean up --------------------------------------------------------------------------------
 

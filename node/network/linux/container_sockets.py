@@ -12,9 +12,16 @@ from pathlib import Path
 from typing import Final
 
 from dray.errors import Unavailable
-from dray.node.network.linux.socket_diag import list_tcp_listeners
+from dray.node.core.running_requests import TcpConnection
+from dray.node.network.linux.socket_diag import list_tcp_connections, list_tcp_listeners
 
-__all__ = ["count_inbound_connections", "count_open_connections", "is_listening", "listening_ports"]
+__all__ = [
+    "count_inbound_connections",
+    "count_open_connections",
+    "is_listening",
+    "list_inbound_connections",
+    "listening_ports",
+]
 
 _TCP_ESTABLISHED: Final = "01"  # include/net/tcp_states.h
 _TCP_LISTEN: Final = "0A"
@@ -30,6 +37,24 @@ def count_open_connections(pid: int) -> int:
         Unavailable: The process has ended.
     """
     return count_inbound_connections(_read_tcp_tables(pid))
+
+
+def list_inbound_connections(pid: int) -> list[TcpConnection]:
+    """Return the connections that `count_open_connections` counts, with their counters.
+
+    Raises:
+        Unavailable: The process has ended, or the kernel lacks `tcp_diag`.
+    """
+    served = set(listening_ports(pid))
+    try:
+        sockets = list_tcp_connections(pid) if served else []
+    except OSError as error:
+        raise Unavailable(f"connections of process {pid} cannot be read: {error}") from error
+    return [
+        connection
+        for port, local, remote, connection in sockets
+        if port in served and remote != local and not _is_loopback(remote)
+    ]
 
 
 def is_listening(pid: int) -> bool:

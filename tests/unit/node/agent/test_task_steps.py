@@ -18,6 +18,7 @@ from dray.node.agent.null_adapters import SingleDockerNetwork
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.agent.tasks.platforms import PlatformChecker
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
+from dray.node.core.running_requests import TcpConnection
 from dray.node.runtime.interface import ContainerNetwork, ContainerState, CreateResult
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
@@ -60,6 +61,11 @@ class TaskContext(SingleDockerNetwork):
         if self.is_blind:
             raise Unavailable("nobody tells")
         return int(self._clock.monotonic_s() < self._busy_until_s)
+
+    async def list_connections(self, pid):
+        """Return an idle one, and one with a request while it is busy."""
+        idle, busy = TcpConnection(1, 1, 1, 9.0, 8.9, 8.9), TcpConnection(2, 1, 0, 1.0, 1.1, 1.0)
+        return [idle, busy] if await self.count_connections(pid) else [idle]
 
     def find_running_container_id(self, service: ServiceKey) -> str | None:
         """Return nothing."""
@@ -145,15 +151,26 @@ async def stopped_after_s(
         ({}, 2.0, 2.5),
         ({"busy_s": 5.0}, 5.0, 5.75),
         ({"busy_s": 60.0}, 2.0 + GRACE_S, 2.5 + GRACE_S),
-        ({"busy_s": 60.0, "has_others": False}, 2.0, 2.5),
+        ({"has_others": False}, 2.0, 2.5),
+        ({"busy_s": 5.0, "has_others": False}, 5.0, 5.75),
+        ({"busy_s": 60.0, "has_others": False}, 2.0 + GRACE_S, 2.5 + GRACE_S),
         ({"busy_s": 60.0, "cause": StopCause.UNHEALTHY}, 2.0, 2.5),
         ({"busy_s": 60.0, "is_blind": True}, 2.0, 2.5),
     ],
-    ids=["idle", "busy", "busy-for-ever", "nobody-else", "unhealthy", "machine-does-not-tell"],
+    ids=[
+        "idle",
+        "busy",
+        "busy-for-ever",
+        "last-idle",
+        "last-busy",
+        "last-busy-for-ever",
+        "unhealthy",
+        "machine-does-not-tell",
+    ],
 )
 async def test_the_signal_comes_after_withdrawal_and_drain(
     tmp_path: Path, case: dict[str, object], least_s: float, most_s: float
 ) -> None:
-    """Open connections are waited for, up to the grace period, if others can take over."""
+    """Open connections are waited for, up to the grace period; of the last replica, busy ones."""
     took_s = await stopped_after_s(tmp_path, **case)  # type: ignore[arg-type]
     assert least_s <= took_s <= most_s
