@@ -578,9 +578,7 @@ class Server:
         for name, loop in self._api.volumes.begin_term(term.fence, term.epoch).items():
             supervisor.add(name, loop)
         supervisor.add("problems", partial(self._api.alerts.run, term.fence))
-        cleanup = ImageCleanup(environment, self._settings.image_cleanup_percent)
-        supervisor.add("image clean-up", cleanup.run)
-        supervisor.add("image redundancy", ImageRedundancy(environment).run)
+        self._add_image_maintenance(supervisor, environment)
         encryption = partial(run_encryption_changes, environment, streams.observations, term.fence)
         supervisor.add("network encryption", encryption)
         self._add_store_maintenance(supervisor, parts, term)
@@ -606,6 +604,14 @@ class Server:
             supervisor.add("sole lease", sole_lease.run)
         grant = streams.lease_granter.run
         supervisor.add("grants", partial(grant, store, term.fence, mirror, sole_lease.is_valid))
+
+    def _add_image_maintenance(
+        self, supervisor: LoopSupervisor, environment: ApiEnvironment
+    ) -> None:
+        """Add the leader's loops that remove unused images, and keep copies of used ones."""
+        cleanup = ImageCleanup(environment, self._settings.image_cleanup_percent)
+        supervisor.add("image clean-up", cleanup.run)
+        supervisor.add("image redundancy", ImageRedundancy(environment).run)
 
     def _add_syncs(self, supervisor: LoopSupervisor, term: LeaderTerm) -> None:
         """Add the leader's loop that deploys from git."""
