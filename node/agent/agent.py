@@ -213,11 +213,7 @@ class Agent:
         self._outage_monitor = EngineOutageMonitor(
             self.tasks, parts.runtime, parts.clock, self._wake_runner
         )
-        self._unhealthy_tasks = UnhealthyTaskController(
-            self.tasks,
-            lambda state: self.get_attempt_spec(state).spec_entry.unavailable_max,
-            *(self._wake_runner, parts.discovery, settings.node_id, parts.clock),
-        )
+        self._unhealthy_tasks = self._make_unhealthy_task_controller()
         self._cached_specs: dict[tuple[ServiceKey, int], TaskSpecEntry] = {}
         self._departed: dict[TaskId, AttemptSpec] = {}  # no longer assigned, and stopping
         self._runners: dict[TaskId, TaskRunner] = {}
@@ -593,6 +589,16 @@ class Agent:
                 await asyncio.get_running_loop().create_future()
             finally:
                 self._task_group = None
+
+    def _make_unhealthy_task_controller(self) -> UnhealthyTaskController:
+        return UnhealthyTaskController(
+            self.tasks,
+            lambda state: self.get_attempt_spec(state).spec_entry.unavailable_max,
+            self._wake_runner,
+            self._parts.discovery,
+            self._settings.node_id,
+            self._clock,
+        )
 
     def _make_scale_to_zero(self) -> ScaleToZeroController:
         """Create the controller that scales idle containers to zero."""

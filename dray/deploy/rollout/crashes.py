@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.model import JOB_KINDS
-from dray.views import Service
+from dray.views import Service, SlotState
 from dray.views.text import pluralize
 
 __all__ = ["CRASH_LOOP_TIMEOUT_S", "CrashTracker"]
@@ -47,7 +47,10 @@ class CrashTracker:
         history = self._histories.setdefault(service.record.spec.name, _RestartHistory(restarts))
         added = max(0, restarts - history.restarts)
         history.restarts, history.new_restarts = restarts, history.new_restarts + added
-        if not any(count.crash_looping for count in service.slots):
+        is_looping = any(count.crash_looping for count in service.slots)
+        # Unhealthy replicas restart in turns, and seem to have left the loop while they wait.
+        is_waiting = any(count.state is SlotState.UNHEALTHY for count in service.slots)
+        if not (is_looping or is_waiting):
             history.looping_since_s, history.has_crash_looped_too_long = None, False
         elif history.looping_since_s is None:
             history.looping_since_s = now_s

@@ -56,6 +56,7 @@ class _TaskProblem(enum.Enum):
     UNHEALTHY = "task unhealthy"
     CRASH_LOOP = "crash loop"
     INTERRUPTED = "task interrupted"
+    ASLEEP = "task asleep"
 
 
 _PHRASE_BY_PROBLEM: Final[Mapping[_TaskProblem, str]] = {
@@ -65,6 +66,7 @@ _PHRASE_BY_PROBLEM: Final[Mapping[_TaskProblem, str]] = {
     _TaskProblem.UNHEALTHY: "is unhealthy",
     _TaskProblem.CRASH_LOOP: "is in a crash loop",
     _TaskProblem.INTERRUPTED: "was restarted",
+    _TaskProblem.ASLEEP: "was stopped",
 }
 
 
@@ -149,6 +151,8 @@ def _problem_from_state(report: AttemptReport) -> _TaskProblem | None:
     match report.state:
         case AttemptState.FAILED:
             return _TaskProblem.FAILED
+        case AttemptState.COMPLETED if report.is_asleep:
+            return _TaskProblem.ASLEEP
         case AttemptState.REJECTED:
             return _TaskProblem.REJECTED
         case AttemptState.PULLING if report.reason:
@@ -181,7 +185,8 @@ def _task_problem_event(
         f": {detail}" if detail else ""
     )
     fields = (("attempt", str(report.attempt)), ("task_id", report.task_id))
-    return EventDraft(EventKind.TASK, EventLevel.WARNING, subject, message, kind.value, fields)
+    level = EventLevel.INFO if kind is _TaskProblem.ASLEEP else EventLevel.WARNING
+    return EventDraft(EventKind.TASK, level, subject, message, kind.value, fields)
 
 
 def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:

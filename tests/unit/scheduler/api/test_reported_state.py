@@ -126,7 +126,11 @@ class Worker:
         (CRASH, "it keeps crashing: it failed with exit code 1"),
         ((machine.ContainerExited(137, oom_killed=True),), "out of memory"),
         (
-            (machine.HealthObserved(Health.UNHEALTHY), machine.ContainerStopped()),
+            (
+                machine.HealthObserved(Health.UNHEALTHY),
+                machine.RestartReviewed(()),
+                machine.ContainerStopped(),
+            ),
             "health check failed",
         ),
         ((machine.ContainerExited(0),), 'write restart: "no"'),

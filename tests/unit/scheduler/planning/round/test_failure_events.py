@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.model import (
+    ASLEEP_UNTIL_UNIX_S,
     AttemptReport,
     AttemptState,
     EventKind,
@@ -142,3 +143,10 @@ def test_a_new_leader_does_not_report_an_old_interruption_again(age_s, count):
         {report.task_id: report}, lambda _: a_slot(), 0.0, report.since_unix_s + age_s
     )
     assert len(list(events)) == count
+
+
+def test_scaling_to_zero_is_an_event_but_no_warning():
+    """It is the node's own stop, which no other event records."""
+    report = a_report(1, AttemptState.COMPLETED, next_attempt_unix_s=ASLEEP_UNTIL_UNIX_S)
+    [event] = told(TaskFailureEvents(), report)
+    assert (event.reason, event.level) == ("task asleep", EventLevel.INFO)

@@ -1,0 +1,19 @@
+"""A wait gives up on replicas that restart in turns and never become healthy."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+from dray.deploy.rollout.crashes import CRASH_LOOP_TIMEOUT_S, CrashTracker
+from dray.views import SlotState
+from tests.builders import a_service
+
+
+def test_a_wait_for_a_turn_does_not_end_a_crash_loop():
+    """The waiting container runs for long enough to look stable."""
+    tracker, record = CrashTracker(), SimpleNamespace(spec=a_service())
+    for now_s, restarts, looping in ((0.0, 3, 1), (30.0, 3, 0), (CRASH_LOOP_TIMEOUT_S, 4, 0)):
+        assert not tracker.has_crash_looped_too_long("web")
+        count = SimpleNamespace(state=SlotState.UNHEALTHY, restarts=restarts, crash_looping=looping)
+        tracker.observe(SimpleNamespace(record=record, slots=[count]), now_s)
+    assert tracker.has_crash_looped_too_long("web")
