@@ -150,7 +150,7 @@ async def test_a_task_that_its_volume_holds_does_not_wait_for_capacity() -> None
 
 
 async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) -> None:
-    """Only those count that a moving replica uses; a node that does not respond delays nothing."""
+    """Only those count that a moving replica uses; a silent node is named as such."""
     volumes = (
         StoredVolume("a", project="shop", key="web.1.x7k2mq@/data", users=("shop/web.1",)),
         StoredVolume("b", project="shop", key="web.2.aaaaaa@/data"),
@@ -172,7 +172,8 @@ async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) 
         )
         monkeypatch.setattr(Client, "list_storage", lambda *_: asyncio.Event().wait())
         monkeypatch.setattr(drained, "STORAGE_TIMEOUT_S", 0.0)
-        assert not any(await predict_drain_problems(client, "n1"))
+        warning = (await predict_drain_problems(client, "n1")).data_left_behind_warning
+        assert "did not list its volumes" in warning
 
 
 async def test_a_task_whose_successor_starts_elsewhere_does_not_stay() -> None:
@@ -195,6 +196,7 @@ async def test_a_drain_tells_what_it_would_move() -> None:
         await made.assign({1: [a_task(1)]})
         made.report(running(a_task(1)))
         made.lead()
+        made.first.relays.scripts[node_id(1)] = [StorageAnswer()]
         assert not any(await predict_drain_problems(client, "n1"))
         reply = await client.update_node("n1", DRY, availability=Availability.DRAIN)
         assert reply.node is not None
