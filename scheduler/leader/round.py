@@ -184,9 +184,7 @@ class SchedulingLoop:
         self._executor = executor
         self._id_factory = ids
         self._on_round_status = on_news
-        self._metrics = metrics
-        self._clock = clock
-        self._log = log
+        self._metrics, self._clock, self._log = metrics, clock, log
         self._txn_keys_max = keys_max
         self._node_columns = ClusterViewBuilder(rules)
         self._dirty_projects = DirtyProjects()

@@ -377,7 +377,7 @@ def _annotate_unsaved_reports(
     for task_id, before in persisted.items():
         after = current.get(task_id)
         is_new = after is not None and (after.attempt, after.state) > (before.attempt, before.state)
-        if is_new and before.state is AttemptState.RUNNING:  # its container no longer serves
-            before = replace(before, health=Health.UNHEALTHY)
+        if after and is_new and before.state is AttemptState.RUNNING:  # it no longer serves
+            before = replace(before, health=Health.UNHEALTHY, exit_code=after.exit_code)
         reports[task_id] = replace(before, reason=reason[:REASON_LENGTH_MAX]) if is_new else before
     return reports

@@ -42,13 +42,18 @@ def is_blocked_by_unresponsive_engine(
 def is_blocked_by_full_disk(
     context: PlanningContext, spec: ServiceSpec, item: AssignedTask
 ) -> bool:
-    """Return whether a task that is to restart does not serve, on a node whose disk is full."""
-    runs_once = spec.mode.kind in JOB_KINDS or spec.task.restart.condition is RestartCondition.NONE
-    if runs_once or not context.is_disk_full(item.node_id):
+    """Return whether a task does not serve, on a node whose disk is too full to restart it.
+
+    A service without restarts moves too, as from a lost node, if that node cannot even record its
+    failure.
+    """
+    if spec.mode.kind in JOB_KINDS or not context.is_disk_full(item.node_id):
         return False
     attempt = context.latest_attempt(item)
     if attempt is None or attempt.is_asleep or context.has_reported_final_exit(item):
         return False
+    if spec.task.restart.condition is RestartCondition.NONE:
+        return attempt.state is AttemptState.RUNNING and bool(attempt.exit_code)
     return attempt.state is not AttemptState.RUNNING or attempt.health is Health.UNHEALTHY
 
 

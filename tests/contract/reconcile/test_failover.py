@@ -16,6 +16,8 @@ from dray.model import (
     Mount,
     MountKind,
     NodeCondition,
+    RestartCondition,
+    RestartPolicy,
     ServiceExtensions,
     ServiceMode,
     ServiceModeKind,
@@ -174,6 +176,19 @@ def test_only_a_dead_task_without_data_leaves_a_full_disk(health, has_data):
     moves = [(ActionReason.DISK_FULL, UpdateOrder.START_FIRST)]
     is_stuck = health is Health.UNHEALTHY and not has_data
     assert [(move.reason, move.order) for move in actions] == (moves if is_stuck else [])
+
+
+@pytest.mark.parametrize(("exit_code", "moves"), [(137, True), (0, False), (None, False)])
+def test_a_task_without_restarts_leaves_a_full_disk_only_after_a_failure(exit_code, moves):
+    """Its node could not store the exit, so it still reports the task as running."""
+    spec = a_service()
+    task_template = replace(spec.task, restart=RestartPolicy(RestartCondition.NONE))
+    world, number, task = settled(replace(spec, task=task_template))
+    seen = world.observed()
+    dead = replace(seen.attempts[task.task_id], health=Health.UNHEALTHY, exit_code=exit_code)
+    full = replace(seen.nodes[node_id(number)], faults=(Fault(FaultKind.DISK_FULL, 0.0, ""),))
+    seen = replace(seen, nodes={**seen.nodes, node_id(number): full}, attempts={task.task_id: dead})
+    assert bool(reconcile(world.snapshot(), seen, 0.0, world.ids).actions) is moves
 
 
 def test_what_stays_on_a_node_without_an_engine():

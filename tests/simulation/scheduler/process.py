@@ -153,7 +153,6 @@ class SimScheduler:
     async def _run(self) -> None:
         way, gate = self.way, self.gate
         clock, log = LoopClock(self._loop, gate, lambda: self.clock_off_s), SimLog(self._broken)
-
         rounds_store = self._store(way, gate)
         mirror = StoreCache(rounds_store, clock=clock, rng=self._rng, log=log)
         candidate = Candidate(self.scheduler_id, HostPort(self.name, 7400), "0.1.0")
