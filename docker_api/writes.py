@@ -67,7 +67,7 @@ from dray.views import Service
 __all__ = ["WriteHandlers"]
 
 _PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
-_ON_UNHEALTHY_WIRE_MINOR: Final = 14  # first `wire_minor` that accepts `on_unhealthy`
+_ON_UNHEALTHY_WIRE_MINOR: Final = 14  # first `wire_minor` that accepts `has_swarm_defaults`
 _RELABEL_WIRE_MINOR: Final = 9  # first `wire_minor` that sets labels without the contents
 _CONFLICT_ATTEMPTS_MAX: Final = 10  # on revision conflicts
 _REMOVAL_TIMEOUT_S: Final = 30.0  # a redeployed stack waits this long for its removal to finish

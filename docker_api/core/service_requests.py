@@ -26,7 +26,6 @@ from dray.model import (
     PublishedPort,
     ServiceModeKind,
     ServiceSpec,
-    UnhealthyAction,
     string_map,
 )
 
@@ -112,7 +111,7 @@ def parse_service_request(
 def restart_unhealthy_at_once(request: ServiceRequest) -> ServiceRequest:
     """Give a new service Swarm's behaviour: every unhealthy task is replaced, with data too."""
     service = request.service
-    extensions = dataclasses.replace(service.dray, on_unhealthy=UnhealthyAction.RESTART_AT_ONCE)
+    extensions = dataclasses.replace(service.dray, has_swarm_defaults=True)
     services = (dataclasses.replace(service, dray=extensions),)
     return ServiceRequest(dataclasses.replace(request.project, services=services), request.warnings)
 

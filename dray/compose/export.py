@@ -397,7 +397,7 @@ def _export_resources(task: TaskTemplate) -> _Config:
 
 
 def _export_extensions(extensions: ServiceExtensions) -> _Config:
-    exported = _export_fields(extensions, "affinities", "run")
+    exported = _export_fields(extensions, "affinities", "run", "has_swarm_defaults")
     if "preempt" in exported:  # needs an explicit priority
         exported["priority"] = extensions.priority
     for key, is_anti in (("affinity", False), ("anti_affinity", True)):

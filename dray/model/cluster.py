@@ -220,7 +220,7 @@ class ServiceRecord:
             sleeps=spec.dray.autoscale is not None and not spec.dray.autoscale.replicas_min,
             confinement=self.confinement,
             prefer_same_zone=spec.dray.prefer_same_zone,
-            on_unhealthy=spec.dray.on_unhealthy,
+            on_unhealthy=spec.dray.unhealthy_action,
             unavailable_max=spec.dray.unavailable_max,
             has_ingress=bool(spec.dray.ingress),
         )

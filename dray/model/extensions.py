@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from dray.model.ingress import IngressRoute
@@ -293,6 +293,8 @@ class ServiceExtensions:
             much is lost, up to 7 days; 0: never. With a duration, `volume_loss` is WAIT.
         prefer_same_zone: Connections go to replicas in the caller's zone while one is ready.
         on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
+        has_swarm_defaults: The Docker API created it, so an absent `on_unhealthy` means
+            RESTART_AT_ONCE. Not compared: `dray up` of the same file changes nothing.
     """
 
     singleton: bool = False
@@ -317,3 +319,10 @@ class ServiceExtensions:
     volume_loss_max_s: float = 0.0
     prefer_same_zone: bool = False
     on_unhealthy: UnhealthyAction | None = None
+    has_swarm_defaults: bool = field(default=False, compare=False)
+
+    @property
+    def unhealthy_action(self) -> UnhealthyAction | None:
+        """`on_unhealthy` as nodes get it."""
+        default = UnhealthyAction.RESTART_AT_ONCE if self.has_swarm_defaults else None
+        return self.on_unhealthy or default

@@ -39,6 +39,7 @@ from dray.model import (
     MountKind,
     ProjectParts,
     RestartPolicy,
+    UnhealthyAction,
     VolumeSpec,
 )
 from dray.names import ClusterId, TaskId
@@ -267,6 +268,7 @@ class MortalMachine(Machine):
             restart=RestartPolicy(delay_s=0.02),  # long enough for a write between two attempts
             mounts=(Mount(MountKind.VOLUME, "data", "/data"),),
             post_start=(Hook(("true",)),),
+            on_unhealthy=UnhealthyAction.RESTART,
         )
         volume = VolumeSpec("data", "shop_data")
         self.parts = ProjectParts("shop", volumes=(volume,), creatable_volumes=("shop_data",))

@@ -1586,6 +1586,7 @@ class ServiceExtensions(_message.Message):
     VOLUME_LOSS_MAX_S_FIELD_NUMBER: _builtins.int
     PREFER_SAME_ZONE_FIELD_NUMBER: _builtins.int
     ON_UNHEALTHY_FIELD_NUMBER: _builtins.int
+    HAS_SWARM_DEFAULTS_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1626,6 +1627,10 @@ class ServiceExtensions(_message.Message):
     """Connections go to replicas in the caller's zone while one is ready. From `wire_minor` 12 on."""
     on_unhealthy: Global___UnhealthyAction.ValueType
     """Absent: KEEP for a container with data, otherwise RESTART. From `wire_minor` 14 on."""
+    has_swarm_defaults: _builtins.bool
+    """The Docker API created it, so an absent `on_unhealthy` means RESTART_AT_ONCE. It alone makes no
+    new revision. From `wire_minor` 14 on.
+    """
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
         """Near to and away from what."""
@@ -1675,10 +1680,11 @@ class ServiceExtensions(_message.Message):
         volume_loss_max_s: _builtins.float = ...,
         prefer_same_zone: _builtins.bool = ...,
         on_unhealthy: Global___UnhealthyAction.ValueType | None = ...,
+        has_swarm_defaults: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "ingress", b"ingress", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015

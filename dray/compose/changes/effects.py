@@ -117,6 +117,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "services.dray.rebalance": ChangeRule(
         TaskImpact.IN_PLACE, "moves that have begun are finished"
     ),
+    "services.dray.has_swarm_defaults": ChangeRule(TaskImpact.NOTHING, "set by the Docker API"),
     "services.dray.run": ChangeRule(TaskImpact.NOTHING, "set by the cluster itself"),
     "services.dray.autoscale": ChangeRule(TaskImpact.IN_PLACE, "tasks are added or stopped"),
     "services.dray.canary": _APPLIES_TO_THIS_UPDATE,

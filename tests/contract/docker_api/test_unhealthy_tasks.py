@@ -26,5 +26,5 @@ async def test_only_a_service_that_it_created_restarts_at_once(listener, engine,
             assert code == 0, err
         async with made.client() as client:
             services = (await client.list_services("shop")).services
-    actions = {item.record.spec.name: item.record.spec.dray.on_unhealthy for item in services}
+    actions = {item.record.spec.name: item.record.spec_entry.on_unhealthy for item in services}
     assert actions == {"api": UnhealthyAction.RESTART_AT_ONCE, "web": None}

@@ -209,6 +209,7 @@ def test_every_field_has_a_row_and_every_row_is_tried() -> None:
         "services.mode.kind",
         "services.ports.takes_over",
         "services.dray.canary",
+        "services.dray.has_swarm_defaults",
         "services.dray.singleton",
         "services.dray.volume_loss_max_s",
         "volumes.replication_interval_s",
