@@ -39,7 +39,7 @@ def main(action: str, arguments: Sequence[str]) -> int:
     if action != "run":
         return _run_config_or_doctor(action, arguments)
     settings = NodeSettings.load(arguments)
-    raise_daemon_priority()  # before the imports: singleton leases run out meanwhile
+    raise_daemon_priority()
     limit_heaps()
     configure_logging(level=settings.log_level, log_format=settings.log_format)
     asyncio.run(_serve(settings))
