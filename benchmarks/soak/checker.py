@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from benchmarks.soak import claims, interruptions, promises
+from benchmarks.soak import claims, interruptions, promises, reasons, routes
 from benchmarks.soak.history import (
     Failover,
     Load,
@@ -17,6 +17,7 @@ from benchmarks.soak.history import (
     Read,
     Record,
     Report,
+    RouteProbe,
     Run,
     Write,
 )
@@ -82,6 +83,8 @@ def check_coverage(timeline: Timeline, run: Run) -> Iterator[Violation]:
         for name in ("ps", "explain", "status")
         if name not in compared
     ]
+    probed = {probe.host for probe in timeline.all(RouteProbe)}
+    gaps += [f"{host} never served the route" for host in run.hosts if host not in probed]
     for gap in gaps:
         yield Violation("vacuous", run.end, gap)
 
@@ -90,6 +93,7 @@ _CHECKS: Final = (
     *(promises.check_writes, promises.check_singleton, promises.check_connections),
     *(promises.check_stops, claims.check_reports, claims.check_exit_codes, claims.check_reverts),
     *(interruptions.check_interruptions, interruptions.check_fences, promises.check_data_reverts),
+    *(reasons.check_stop_reasons, routes.check_routes, routes.check_explained_routes),
     *(
         promises.check_failovers,
         promises.check_repairs,

@@ -9,12 +9,12 @@ from typing import Any, Final
 from benchmarks.soak.history import BAD_RELEASE, Command, Kind, Report, Run
 from benchmarks.soak.plan import FAULT_KINDS
 from benchmarks.soak.timeline import (
-    ABSENCES,
     OUTAGES,
     RECOVERY_S,
     REPLICAS,
     REPLICATED,
     REPORT_DELAY_S,
+    SILENCES,
     STATEFUL,
     Container,
     Timeline,
@@ -27,7 +27,7 @@ CRASH_LOOP_WINDOW_S: Final = 60.0
 CRASH_LOOP_CRASHES: Final = 3
 EXIT_ROLLED_BACK: Final = 3
 # After these, dray may rightly not know the state of a node, or not respond.
-_DISTURBANCES: Final = (*ABSENCES, Kind.JUMP_CLOCK, Kind.RESTART_DAEMON, Kind.REPLACE_MANAGER)
+_DISTURBANCES: Final = (*SILENCES, Kind.JUMP_CLOCK, Kind.RESTART_DAEMON, Kind.REPLACE_MANAGER)
 # These stream through daemons and a scheduler, or need a volume that stays on its node.
 _VOLUME_KINDS: Final = (
     *(Kind.MOVE_VOLUME, Kind.BACK_UP, Kind.RESTORE_VOLUME, Kind.REVERT_DATA),
@@ -125,7 +125,10 @@ def _judge_status(timeline: Timeline, run: Run, report: Report, is_calm: bool) -
         )
     if is_calm and ready < len(run.hosts):
         errors.append(f"nodes are {report.output['nodes']} without a fault")
-    if is_calm and healthy < len(run.managers):
+    full = timeline.operations(
+        [Kind.FILL_DISK], report.start - RECOVERY_S, report.end, run.managers
+    )
+    if is_calm and healthy < len(set(run.managers) - {fault.host for fault in full}):
         errors.append(f"only {healthy} etcd servers are healthy without a fault")
     return errors
 
@@ -139,12 +142,16 @@ def count_ready(status: Report) -> tuple[int, int]:
 def check_exit_codes(timeline: Timeline, _: Run) -> Iterator[Violation]:
     """Exit code 0 means that the result is there, and a failure has a cause."""
     for command in timeline.all(Command):
-        judge = _judge_failure if command.exit_code else _judge_success
+        # As on Swarm, `docker` exits with 0 after a rollback, and prints that.
+        is_rolled_back = command.program == "docker" and "rollback" in command.output
+        judge = _judge_failure if command.exit_code or is_rolled_back else _judge_success
         error = judge(timeline, command)
         if command.interrupted and command.end - command.interrupted > REPORT_DELAY_S:
             error = f"{command.end - command.interrupted:.0f} s after Ctrl-C"
         if error:
-            shown = f"`dray {' '.join(command.arguments)}` exited with {command.exit_code}"
+            shown = (
+                f"`{command.program} {' '.join(command.arguments)}` exited with {command.exit_code}"
+            )
             yield Violation("wrong-exit-code", command.end, f"{shown}, {error}")
 
 
@@ -162,7 +169,7 @@ def _judge_success(timeline: Timeline, command: Command) -> str:
         unreachable = {
             fault.host
             for fault in timeline.operations(
-                [Kind.BLIP, Kind.HANG_ENGINE, Kind.KILL_DRAY], at - RECOVERY_S, at
+                [Kind.BLIP, Kind.HANG_ENGINE, Kind.KILL_DRAY, Kind.STARVE_CPU], at - RECOVERY_S, at
             )
         }
         wanted = [container for container in serving if _is_wanted(container, command)]
@@ -172,7 +179,8 @@ def _judge_success(timeline: Timeline, command: Command) -> str:
             if (not command.replicas or container not in wanted)
             and container.start.host not in unreachable
         ]
-        if len(wanted) >= command.replicas and not leftovers:
+        # `docker` returns once the new tasks run, as on Swarm; the old ones may still be draining.
+        if len(wanted) >= command.replicas and (command.program == "docker" or not leftovers):
             return ""
     serving = timeline.serving(command.service, command.end)
     names = ", ".join(f"{each} of release {each.start.release or '-'}" for each in serving)

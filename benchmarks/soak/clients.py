@@ -5,6 +5,7 @@ They run as one process on the lab's switch, outside the cluster.
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import http.client
 import itertools
@@ -20,7 +21,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.soak.history import Failure, Progress, Read, Recorder, Write, to_ranges
+from benchmarks.soak.history import Failure, Progress, Read, Recorder, RouteProbe, Write, to_ranges
 from benchmarks.soak.timeline import PROXY, REPLICATED
 
 DOMAIN: Final = "shop.test"
@@ -29,6 +30,7 @@ TIMEOUT_S: Final = 15.0
 REQUEST_INTERVAL_S: Final = 0.4
 READ_INTERVAL_S: Final = 5.0
 PROGRESS_INTERVAL_S: Final = 2.0
+PROBE_INTERVAL_S: Final = 2.0
 
 _keys: Final = {store: itertools.count(1) for store in ("db", "redis", REPLICATED)}
 
@@ -278,12 +280,34 @@ CLIENTS: Final = {
 }
 
 
+def probe_route(recorder: Recorder, ca_file: str, host: str, address: str) -> None:
+    """Record forever which version of the route one proxy serves. Failures are the clients' job."""
+    context = ssl.create_default_context(cafile=ca_file)
+    while True:
+        start = time.time()
+        with (
+            contextlib.suppress(OSError, http.client.HTTPException),
+            socket.create_connection((address, PageClient.port), TIMEOUT_S) as plain,
+            contextlib.closing(http.client.HTTPConnection(DOMAIN)) as connection,
+        ):
+            connection.sock = context.wrap_socket(plain, server_hostname=DOMAIN)
+            connection.request("GET", "/healthz")
+            with connection.getresponse() as response:
+                if response.status == http.client.OK:
+                    route = response.getheader("X-Route", "")
+                    recorder.add(RouteProbe(start, time.time(), host, route))
+        time.sleep(PROBE_INTERVAL_S)
+
+
 def main(history: str, ca_file: str, seed: str, hosts_json: str) -> None:
     """Run all clients until the process is terminated."""
     for name, kind in CLIENTS.items():
         client = kind(name, Recorder(Path(history)), ca_file)
         arguments = (json.loads(hosts_json), random.Random(f"{seed} {name}"))
         threading.Thread(target=client.run, args=arguments, name=name).start()
+    for host, address in json.loads(hosts_json).items():
+        arguments = (Recorder(Path(history)), ca_file, host, address)
+        threading.Thread(target=probe_route, args=arguments, name=f"route-{host}").start()
 
 
 if __name__ == "__main__":

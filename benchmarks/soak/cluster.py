@@ -20,12 +20,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.soak import images
+from benchmarks.soak import images, shortages
 from tests.lab import Lab
 from tests.lab.errors import LabError
 from tests.lab.host import Host
 from tests.lab.process import Process, spawn
 from tests.lab.registry import Registry, bcrypt_hash
+from tests.lab.wait import wait_for
 
 MANAGERS: Final = 3
 WORKERS: Final = 2
@@ -33,6 +34,8 @@ COMMAND_TIMEOUT_S: Final = 330.0  # above the longest --timeout that a command i
 TOKEN: Final = re.compile(r"DRAY-1-[A-Z2-7]+")
 _DRAY: Final = (sys.executable, "-P", "-m", "dray.cli")
 _REGISTRY_USER: Final = "shop"
+_API_SOCKET: Final = "/run/soak-docker.sock"
+DOCKER_TIMEOUT_S: Final = 150  # `docker service update` has none
 # Without cached bytecode each command would compile dray, for about a second.
 _BYTECODE: Final = {"PYTHONDONTWRITEBYTECODE": ""}
 
@@ -67,6 +70,10 @@ class Cluster:
         self.registry = Registry(
             lab.directory / "registry", lab=lab, credentials=(_REGISTRY_USER, self._password)
         )
+        self.second_registry = Registry(
+            lab.directory / "second-registry", lab=lab, port=shortages.SLOW_REGISTRY_PORT
+        )
+        """Has only the images of `slow_registry`, so that no other pull is delayed."""
         self._clock_shift = clock_shift
         self._supervisors: list[Process] = []
         self._environment = {
@@ -98,6 +105,9 @@ class Cluster:
             environment={**base, **(environment or {})},
             cwd=self.project if on is None else "/",
         )
+        return self._finish(process, interrupt_after_s)
+
+    def _finish(self, process: Process, interrupt_after_s: float) -> Result:
         deadline = time.monotonic() + COMMAND_TIMEOUT_S
         while interrupt_after_s < math.inf and process.is_running and time.monotonic() < deadline:
             if _has_tcp_socket(process.pid) or self.interrupted.wait(0.05):
@@ -117,6 +127,26 @@ class Cluster:
         self.sleep(0)
         out, err = (data.decode(errors="replace") for data in output)
         return Result(process.wait(), out, err, interrupted)
+
+    def docker(self, *arguments: str, on: Host) -> Result:
+        """Run `docker` as the admin, against a `dray docker-api` on a host."""
+        socket = on.outside_path(_API_SOCKET)
+        socket.unlink(missing_ok=True)
+        with (on.directory / "docker-api.log").open("ab") as log:
+            serve = [*_DRAY, "docker-api", "--socket", _API_SOCKET]
+            server = on.popen(serve, stdout=log, stderr=log, cwd="/", environment=self._environment)
+        command = ["timeout", str(DOCKER_TIMEOUT_S), "docker", "-H", f"unix://{_API_SOCKET}"]
+        try:
+            wait_for(socket.exists, f"{on.name} serves the Docker API", deadline_s=60, poll_s=0.2)
+            client = on.popen(
+                [*command, *arguments],
+                stdout=subprocess.PIPE,
+                stderr=subprocess.PIPE,
+                environment=self._environment,
+            )
+            return self._finish(client, math.inf)
+        finally:
+            server.end()
 
     def sleep(self, duration_s: float) -> None:
         """Wait, unless the run is interrupted.
@@ -247,16 +277,22 @@ def _replace(path: Path, text: str) -> None:
 
 
 @contextlib.contextmanager
-def create_cluster(logs: Path) -> Iterator[Cluster]:
+def create_cluster(logs: Path, *, has_own_disks: bool = False) -> Iterator[Cluster]:
     """Run a cluster until the end of the block, then copy its logs to a directory."""
     images.install_tools()
     archives, clock_shift = images.build_archives(), images.build_clock_shift()
     with contextlib.ExitStack() as stack:
-        lab = stack.enter_context(Lab.up(MANAGERS + WORKERS, images=()))
+        count = MANAGERS + WORKERS
+        lab = stack.enter_context(
+            shortages.create_lab_with_own_disks(count)
+            if has_own_disks
+            else Lab.up(count, images=())
+        )
         cluster = Cluster(lab, clock_shift)
         stack.callback(cluster.reap)
         stack.callback(lab.cgroups.kill)
         stack.callback(cluster.copy_logs, logs)
         stack.enter_context(cluster.registry)
+        stack.enter_context(cluster.second_registry)
         cluster.form(*archives)
         yield cluster

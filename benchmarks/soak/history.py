@@ -35,6 +35,10 @@ class Kind(enum.StrEnum):
     INTERRUPT_BACKUP = "interrupt_backup"
     INTERRUPT_RESTORE = "interrupt_restore"
     INTERRUPT_REVERT = "interrupt_revert"
+    DEPLOY_DOCKER = "deploy_docker"
+    SLOW_REGISTRY = "slow_registry"
+    CHANGE_ROUTE = "change_route"
+    REJECT_ROUTE = "reject_route"
     DRAIN = "drain"
     RESTART_DAEMON = "restart_daemon"
     REPLACE_MANAGER = "replace_manager"
@@ -45,6 +49,8 @@ class Kind(enum.StrEnum):
     HANG_ENGINE = "hang_engine"
     EXPIRE_LOGIN = "expire_login"
     JUMP_CLOCK = "jump_clock"
+    FILL_DISK = "fill_disk"
+    STARVE_CPU = "starve_cpu"
     KILL_FENCE = "kill_fence"
     KILL_DRAY = "kill_dray"
 
@@ -88,7 +94,7 @@ class Operation:
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A `dray` command of an operation, and what exit code 0 would claim.
+    """A `dray` or `docker` command of an operation, and what exit code 0 would claim.
 
     Attributes:
         service: The service that it changes, if any.
@@ -100,6 +106,8 @@ class Command:
         host: Where all of them must run; "" for anywhere.
         refusal: It must be refused, with a message that has this word.
         interrupted: When it got SIGINT; 0 if it did not.
+        route: The version of the shop's route that it deploys, if any.
+        program: "dray", or "docker" on dray's Docker API.
     """
 
     kind: str
@@ -117,6 +125,8 @@ class Command:
     host: str = ""
     refusal: str = ""
     interrupted: float = 0.0
+    route: str = ""
+    program: str = "dray"
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,6 +197,44 @@ class Started:
     slot: int
     task: str
     release: str = ""
+    attempt: int = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """One of dray's events, dated `at` by the leader; it appeared between `after` and `seen`."""
+
+    at: float
+    subject: str
+    message: str
+    reason: str
+    task: str = ""
+    attempt: int = 0
+    after: float = 0.0
+    seen: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class TaskRecord:
+    """Why a container has ended, according to `dray ps -a`.
+
+    With `is_final` its task was removed, which also ends the attempts that the leader never saw.
+    """
+
+    task: str
+    attempt: int
+    reason: str
+    is_final: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RouteProbe:
+    """A host's proxy served a request with this version of the shop's route."""
+
+    start: float
+    end: float
+    host: str
+    route: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -285,6 +333,7 @@ class Load:
 Record = (
     Run | Operation | Command | Report | Started | Health | Signalled | Exited | Write | Read
     | Failover | Progress | Failure | Load | Interruption | Poll | DataRevert | SetAside
+    | Event | TaskRecord | RouteProbe
 )  # fmt: skip
 _TYPES: Final = {kind.__name__: kind for kind in get_args(Record)}
 

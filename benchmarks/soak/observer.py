@@ -37,7 +37,8 @@ def parse_event(host: str, event: dict[str, Any]) -> Record | None:
     if action == "start":
         service = PROXY if labels["dray.project"] == "dray-ingress" else labels["dray.service"]
         slot, task = int(labels["dray.slot"]), labels["dray.task-id"]
-        return Started(at, container, host, service, slot, task, labels.get("shop.release", ""))
+        release, attempt = labels.get("shop.release", ""), int(labels["dray.attempt"])
+        return Started(at, container, host, service, slot, task, release, attempt)
     if action.startswith("health_status"):
         return Health(at, container, action == "health_status: healthy")
     return Signalled(at, container) if action == "kill" else Exited(at, container)

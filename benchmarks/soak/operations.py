@@ -15,10 +15,12 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.soak import shortages
 from benchmarks.soak.clients import DB_PASSWORD
 from benchmarks.soak.cluster import TOKEN, Cluster, Interrupted
 from benchmarks.soak.history import (
@@ -35,7 +37,15 @@ from benchmarks.soak.history import (
 )
 from benchmarks.soak.observer import Observer, list_processes
 from benchmarks.soak.plan import Step
-from benchmarks.soak.timeline import PROXY, REPLICAS, REPLICATED, SINGLETON, STATEFUL
+from benchmarks.soak.reports import fetch_report
+from benchmarks.soak.timeline import (
+    PROXY,
+    REPLICAS,
+    REPLICATED,
+    REPORT_DELAY_S,
+    SINGLETON,
+    STATEFUL,
+)
 from benchmarks.soak.volumes import (
     VOLUMES,
     Listing,
@@ -45,6 +55,7 @@ from benchmarks.soak.volumes import (
     read_ledger,
 )
 from tests.lab.host import Host
+from tests.lab.images import BUSYBOX
 
 WAIT: Final = ("--timeout", "120s")
 ATTEMPTS_MAX: Final = 8  # of commands that a user would repeat until they succeed
@@ -103,6 +114,8 @@ class Operator:
         self._variables = {
             "REGISTRY": cluster.registry.address,
             "WEB_TAG": "1",
+            "BILLING_IMAGE": BUSYBOX.reference,
+            "ROUTE_VERSION": "1",
             "WEB_REPLICAS": "2",
             **{f"{name}_RELEASE": "1" for name in ("WEB", "WORKER", "MIGRATE", "BILLING", "DB")},
             "CART_RELEASE": "0",  # that of no other service
@@ -176,12 +189,13 @@ class Operator:
         lines = [f"{name}={value}\n" for name, value in {**self._variables, **overrides}.items()]
         (self._cluster.project / ".env").write_text("".join(lines))
 
-    def _up(self, action: Action, **claims: Any) -> Command:
+    def _up(self, action: Action, wait: Sequence[str] = WAIT, **claims: Any) -> Command:
         """Deploy the good files; by default that claims the current release of `web`."""
         replicas = action.fields["scales_to"] = int(self._variables["WEB_REPLICAS"])
         web = {"service": "web", "replicas": replicas, "release": self._variables["WEB_RELEASE"]}
+        claims = {**web, "route": self._variables["ROUTE_VERSION"], **claims}
         self._write_variables()
-        command = self._run(action, "up", *WAIT, *self._up_flags, **{**web, **claims})
+        command = self._run(action, "up", *wait, *self._up_flags, **claims)
         self.is_deployed = not command.exit_code
         if self.is_deployed:
             self._up_flags = ()
@@ -299,6 +313,81 @@ class Operator:
         backup = self._run(action, "volume", "backup", volume)
         match = _BACKUP_ID.search(backup.output)
         return match[1] if match and not backup.exit_code else ""
+
+    # --- other doors, slow images and routes ---
+
+    def _update_by_docker(self, action: Action, service: str, *flags: str) -> None:
+        """Deploy a service's current release with `docker service update`."""
+        release = self._variables[f"{service.upper()}_RELEASE"]
+        label = ("--container-label-add", f"shop.release={release}")
+        arguments = ("service", "update", "--with-registry-auth", *label, *flags, f"shop_{service}")
+        # After a `revert`, the stored number of replicas is not that of the file.
+        claims = {"service": service, "replicas": REPLICAS[service], "release": release}
+        with self._reserve(action.rng.sample(self._cluster.hosts, len(self._cluster.hosts))) as on:
+            start = time.time()
+            result = self._cluster.docker(*arguments, on=on)
+            outcome = (time.time(), result.returncode, (result.stdout + result.stderr)[-4000:])
+        claims.update(program="docker", may_fail=not self.is_deployed)
+        self._recorder.add(Command(action.kind, arguments, start, *outcome, **claims))
+        if result.returncode:
+            action.fields["succeeded"] = False
+
+    def _deploy_docker(self, action: Action) -> None:
+        """Update `web` (start-first) or the singleton (stop-first), and deploy the same by file."""
+        service = action.rng.choice(["web", "web", SINGLETON])
+        self._release(action, service)
+        release = action.fields["detail"]
+        action.fields.update(detail=f"{service} {release}", stops=[service] * (service != "web"))
+        flags = ("--env-add", f"RELEASE={release}") if service == "web" else ()
+        self._update_by_docker(action, service, *flags)
+        self._up(action)
+
+    def _slow_registry(self, action: Action) -> None:
+        """Give the singleton an image that cannot arrive yet; until then, it must not stop."""
+        cluster, duration_s = self._cluster, action.rng.uniform(20, shortages.SLOW_S_MAX)
+        door = action.rng.choice([Kind.DEPLOY, Kind.DEPLOY_DOCKER])
+        with self._reserve(self._rank_hosts(action)) as host:
+            name = f"shop/billing:{next(self._numbers)}"
+            image = shortages.push_new_image(host, cluster.second_registry, name)
+        self._variables["BILLING_IMAGE"] = image
+        self._release(action, SINGLETON)
+        claims = {"service": SINGLETON, "replicas": 1, "release": action.fields["detail"]}
+
+        def deploy() -> None:
+            if door is Kind.DEPLOY_DOCKER:
+                self._update_by_docker(action, SINGLETON, "--image", image)
+            self._up(action, **claims)
+
+        detail = f"{duration_s:.0f} s, {door}"
+        with ThreadPoolExecutor(1) as pool:
+            with shortages.slow_registry(cluster.lab):
+                deployment = pool.submit(deploy)
+                cluster.sleep(duration_s)
+                fast_again = time.time()
+            deployment.result()
+        action.fields["detail"] = detail
+        succeeded = action.fields.get("succeeded", True)
+        self._recorder.add(
+            Operation(door, fast_again, time.time(), stops=[SINGLETON], succeeded=succeeded)
+        )
+
+    def _change_route(self, action: Action, wait: Sequence[str] = WAIT, **claims: Any) -> None:
+        """Change a header of the shop's route, which the probes see on every host."""
+        self._variables["ROUTE_VERSION"] = action.fields["detail"] = str(next(self._numbers))
+        self._up(action, wait, **claims)
+
+    def _reject_route(self, action: Action) -> None:
+        """Change the route while one proxy rejects every configuration, and again afterwards."""
+        names = {start.host for start in self._observer.running_containers(PROXY)}
+        hosts = [host for host in self._rank_hosts(action) if host.name in names]
+        with self._reserve(hosts) as host, shortages.rejecting_proxy(host):
+            action.fields["host"] = host.name
+            self._change_route(action, ("--timeout", "20s"), may_fail=True)
+            self._cluster.sleep(REPORT_DELAY_S + RETRY_INTERVAL_S)
+            self._recorder.add(fetch_report(self._cluster, "explain", "nginx"))
+            self._cluster.sleep(RETRY_INTERVAL_S)  # for a probe after the report
+        self._cluster.sleep(REPORT_DELAY_S)  # until then, the rejection may still be reported
+        self._up(action)
 
     # --- one writer ---
 
@@ -696,16 +785,35 @@ class Operator:
             engine = host.engine_pid()
             assert engine is not None
             os.kill(engine, signal.SIGSTOP)
-            processes = list_processes(host)
-            replicas = [start.container for start in self._observer.running_containers("web")]
-            victims = [name for name in replicas if name in processes][:1] if crashes else []
-            action.fields.update(victims=victims, detail="web crashes" if victims else "")
-            for victim in victims:
-                for pid in processes[victim]:
-                    with contextlib.suppress(ProcessLookupError):
-                        os.kill(pid, signal.SIGKILL)
+            if crashes:
+                self._crash_web(action, host)
             self._cluster.sleep(duration_s)
             os.kill(engine, signal.SIGCONT)
+
+    def _crash_web(self, action: Action, host: Host) -> None:
+        """Kill a replica of `web` on a host, if it has one."""
+        processes = list_processes(host)
+        replicas = [start.container for start in self._observer.running_containers("web")]
+        victims = [name for name in replicas if name in processes][:1]
+        action.fields.update(victims=victims, detail="web crashes" if victims else "")
+        for victim in victims:
+            for pid in processes[victim]:
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+
+    def _fill_disk(self, action: Action) -> None:
+        """Fill a host's disk; half of the time a replica of `web` crashes meanwhile."""
+        duration_s, crashes = action.rng.uniform(20, 70), action.rng.random() < 0.5
+        with self._target(action) as host, shortages.full_disk(host):
+            if crashes:
+                self._crash_web(action, host)
+            self._cluster.sleep(duration_s)
+
+    def _starve_cpu(self, action: Action) -> None:
+        percent = action.rng.choice([2, 5, 10])
+        action.fields["detail"] = f"{percent} % of a core"
+        with self._target(action) as host, shortages.cpu_quota(host, percent):
+            self._cluster.sleep(action.rng.uniform(15, 60))
 
     def _expire_login(self, action: Action) -> None:
         """Expire the login. The cluster keeps the old one until the next `dray up`."""

@@ -19,22 +19,26 @@ _DATA_KINDS: Final = (
     *(Kind.REVERT_DATA, Kind.RENAME_DATABASE, Kind.DOUBLE_DATABASE, Kind.INTERRUPT_DEPLOY),
     *(Kind.INTERRUPT_MOVE, Kind.INTERRUPT_BACKUP, Kind.INTERRUPT_RESTORE, Kind.INTERRUPT_REVERT),
 )
-PROJECT_KINDS: Final = (*_EVERYDAY_KINDS, *_DATA_KINDS)
+_DELIVERY_KINDS: Final = (
+    *(Kind.DEPLOY_DOCKER, Kind.SLOW_REGISTRY, Kind.CHANGE_ROUTE, Kind.REJECT_ROUTE),
+)
+PROJECT_KINDS: Final = (*_EVERYDAY_KINDS, *_DATA_KINDS, *_DELIVERY_KINDS)
 NODE_KINDS: Final = (Kind.DRAIN, Kind.RESTART_DAEMON, Kind.REPLACE_MANAGER)
 _HOST_FAULTS: Final = (
     *(Kind.BLIP, Kind.POWER_CUT, Kind.HANG_ENGINE, Kind.EXPIRE_LOGIN, Kind.JUMP_CLOCK),
     Kind.FAIL_OVER,
 )
-# A killed fence is not among them: it excuses nothing.
-FAULT_KINDS: Final = (*_HOST_FAULTS, Kind.KILL_DRAY)
+_SHORTAGES: Final = (Kind.FILL_DISK, Kind.STARVE_CPU)
+# A killed fence, a slow registry and a rejected route are not among them: they excuse nothing.
+FAULT_KINDS: Final = (*_HOST_FAULTS, *_SHORTAGES, Kind.KILL_DRAY)
 _KILLS: Final = (Kind.KILL_FENCE, Kind.KILL_DRAY)
 # Lane: its decks of operations, and the range of the pause before each, in seconds. Pauses leave
 # time without any fault, in which the checker excuses nothing.
 _LANES: Final = {
-    "project": ([_EVERYDAY_KINDS, _DATA_KINDS], (1, 8)),
+    "project": ([_EVERYDAY_KINDS, _DATA_KINDS, _DELIVERY_KINDS], (1, 8)),
     "nodes": ([(*NODE_KINDS, Kind.RESTART_DAEMON, Kind.RESTART_DAEMON), _KILLS], (5, 30)),
     "encryption": ([(Kind.CHANGE_ENCRYPTION,)], (5, 60)),
-    "faults": ([(*_HOST_FAULTS, Kind.BLIP, Kind.BLIP)], (15, 60)),
+    "faults": ([(*_HOST_FAULTS, Kind.BLIP, Kind.BLIP), _SHORTAGES], (15, 60)),
     "more faults": ([_HOST_FAULTS], (90, 240)),
 }
 
@@ -60,6 +64,19 @@ def plan_lanes(seed: int, kinds: Collection[Kind]) -> dict[str, Iterator[Step]]:
             rng = random.Random(f"{seed} {name}")
             lanes[name] = _deal(rng, chosen[::-1] if seed % 2 else chosen, pauses_s)
     return lanes
+
+
+def list_reachable(seed: int, kinds: Collection[Kind], duration_s: float) -> set[Kind]:
+    """Return the kinds that a run would begin if operations took no time."""
+    reachable = set()
+    for steps in plan_lanes(seed, kinds).values():
+        elapsed_s = 0.0
+        for step in steps:
+            elapsed_s += step.pause_s
+            if elapsed_s > duration_s:
+                break
+            reachable.add(step.kind)
+    return reachable
 
 
 def _deal(rng: random.Random, decks: list[list[Kind]], pauses_s: tuple[int, int]) -> Iterator[Step]:

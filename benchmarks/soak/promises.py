@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import math
+import re
 from collections.abc import Iterator
 from typing import Final
 
@@ -30,6 +31,7 @@ from benchmarks.soak.timeline import (
     REPLICAS,
     REPLICATED,
     REPORT_DELAY_S,
+    SILENCES,
     SINGLETON,
     STATEFUL,
     VOLUME_LOSS_S,
@@ -46,6 +48,8 @@ DRAIN_S: Final = 13.0
 # A hung engine that resumes runs a queued start, and the stop that was queued behind it, at once.
 QUEUED_STOP_S: Final = 1.0
 REPAIR_S: Final = 45.0  # to detect a loss, pull the image, start, and pass a health check
+_DAEMON_LOSSES: Final = (Kind.KILL_DRAY, Kind.STARVE_CPU)  # a stalled one is given up after 30 s
+_TIMEOUT: Final = re.compile(r"timed out|timeout|HTTP 50[234]", re.IGNORECASE)  # or a proxy's
 _JOBS: Final = ("migrate", "backup")
 
 
@@ -166,20 +170,37 @@ def _is_break_explained(timeline: Timeline, failure: Failure) -> bool:
     replaced = stopping.intersection(given_up)
     return bool(
         timeline.operations(OUTAGES, since, failure.end, hosts)
-        or timeline.operations([Kind.KILL_DRAY], failure.start - RECOVERY_S, failure.end, replaced)
+        or _is_shortage_of_server(timeline, failure, {server.start.host for server in servers})
+        or timeline.operations(_DAEMON_LOSSES, failure.start - RECOVERY_S, failure.end, replaced)
         or timeline.operations([Kind.KILL_DRAY], since, failure.end, given_up)
         or timeline.operations([Kind.REPLACE_MANAGER], since, failure.end, [failure.entry])
     )
+
+
+def _is_shortage_of_server(timeline: Timeline, failure: Failure, hosts: set[str]) -> bool:
+    """Return whether a server was too starved to respond in time, or could not write its data."""
+    kinds = [Kind.STARVE_CPU] if _TIMEOUT.search(failure.error) else []
+    kinds += [Kind.FILL_DISK] if failure.needs else []
+    return bool(timeline.operations(kinds, failure.start - REPORT_DELAY_S, failure.end, hosts))
 
 
 def _is_outage_explained(timeline: Timeline, failure: Failure) -> bool:
     """Return whether a new request had a reason to fail; it may be routed to any host."""
     since, end = failure.start - RECOVERY_S, failure.end
     closing = [Kind.REPLACE_MANAGER, *([Kind.DRAIN] if failure.service == PROXY else [])]
+    stores = {
+        container.start.host
+        for service in failure.needs
+        for container in timeline.containers_of(service)
+        if container.is_alive_within(failure.start - REPORT_DELAY_S, end)
+    }
+    crashes = timeline.operations([Kind.HANG_ENGINE, Kind.FILL_DISK], since, end)
     return bool(
         timeline.operations(ABSENCES, since, end)
+        or (_TIMEOUT.search(failure.error) and timeline.operations([Kind.STARVE_CPU], since, end))
+        or _is_shortage_of_server(timeline, failure, stores)
         or timeline.operations(closing, since, end, [failure.entry])
-        or any(hang.victims for hang in timeline.operations([Kind.HANG_ENGINE], since, end))
+        or any(fault.victims for fault in crashes)
         or not all(
             timeline.always_served(service, failure.start - REPORT_DELAY_S, end + EVENT_DELAY_S)
             for service in failure.needs
@@ -202,6 +223,8 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
             continue
         if timeline.operations([Kind.POWER_CUT], at, at, [start.host]) and at == container.exited:
             continue
+        if _could_not_write(timeline, container):
+            continue
         others = [other for other in timeline.serving(start.service, at) if other is not container]
         others += _lost_during_stop(timeline, container, victims)
         if start.service != PROXY and any(other.start.slot == start.slot for other in others):
@@ -214,6 +237,16 @@ def check_stops(timeline: Timeline, run: Run) -> Iterator[Violation]:
             continue
         verb = "was stopped" if at == container.signalled else "exited"
         yield Violation("needless-stop", at, f"healthy {container} {verb} without a successor")
+
+
+def _could_not_write(timeline: Timeline, container: Container) -> bool:
+    """Return whether a store exited by itself on a full disk, as Redis and PostgreSQL do."""
+    start, at = container.start, container.stopped
+    return (
+        start.service in (*STATEFUL, REPLICATED)
+        and container.signalled > at + EVENT_DELAY_S
+        and bool(timeline.operations([Kind.FILL_DISK], at - EVENT_DELAY_S, at, [start.host]))
+    )
 
 
 def _lost_during_stop(
@@ -262,7 +295,7 @@ def _could_lose_grant(timeline: Timeline, run: Run, container: Container) -> boo
     since = at - RECOVERY_S
     restarts = timeline.operations([Kind.RESTART_DAEMON], since, at, [host])
     return bool(
-        timeline.operations(ABSENCES, since, at, [host])
+        timeline.operations(SILENCES, since, at, [host])
         or timeline.operations([Kind.JUMP_CLOCK], since, at, [host, *run.managers])
         or any(restart.end - restart.start > GRANT_SURVIVES_S for restart in restarts)
         or _could_lose_quorum(timeline, run, since, at)
@@ -272,13 +305,13 @@ def _could_lose_grant(timeline: Timeline, run: Run, container: Container) -> boo
 def _could_lose_write_lease(timeline: Timeline, container: Container) -> bool:
     """Return whether a writer's node was cut off, or two others that may be its witnesses."""
     at = container.stopped
-    absences = timeline.operations((*ABSENCES, Kind.REPLACE_MANAGER), at - RECOVERY_S, at)
+    absences = timeline.operations((*SILENCES, Kind.REPLACE_MANAGER), at - RECOVERY_S, at)
     absent = {absence.host for absence in absences}
     return container.start.host in absent or len(absent) > 1
 
 
 def _could_lose_quorum(timeline: Timeline, run: Run, start: float, end: float) -> bool:
-    absences = (*ABSENCES, Kind.REPLACE_MANAGER, Kind.RESTART_DAEMON)
+    absences = (*SILENCES, Kind.REPLACE_MANAGER, Kind.RESTART_DAEMON, Kind.FILL_DISK)
     absent = {absence.host for absence in timeline.operations(absences, start, end, run.managers)}
     return len(absent) > len(run.managers) // 2
 
@@ -301,11 +334,11 @@ def check_repairs(timeline: Timeline, run: Run) -> Iterator[Violation]:
 def _is_repair_hindered(timeline: Timeline, run: Run, start: float) -> bool:
     """Return whether a further fault, a lost quorum or a stopped dependency delays a repair."""
     end = start + REPAIR_S
-    faults = timeline.operations((*ABSENCES, Kind.HANG_ENGINE), start, end)
+    faults = timeline.operations((*SILENCES, Kind.HANG_ENGINE, Kind.FILL_DISK), start, end)
     return (
         len(faults) > 1
         or any(fault.start > start for fault in faults)
-        or bool(timeline.operations([Kind.JUMP_CLOCK], start, end))
+        or bool(timeline.operations([Kind.JUMP_CLOCK, Kind.STARVE_CPU], start, end))
         or _could_lose_quorum(timeline, run, start, end)
         or not all(timeline.always_served(service, start, end) for service in STATEFUL)
     )
@@ -317,7 +350,7 @@ def check_migrations(timeline: Timeline, _: Run) -> Iterator[Violation]:
         if not command.is_blocked:
             continue
         # Tasks that move are new for another reason.
-        movers = (*ABSENCES, Kind.HANG_ENGINE, Kind.DRAIN, Kind.REPLACE_MANAGER)
+        movers = (*SILENCES, Kind.HANG_ENGINE, Kind.FILL_DISK, Kind.DRAIN, Kind.REPLACE_MANAGER)
         may_move = timeline.operations(movers, command.start - RECOVERY_S, command.end)
         for container in timeline.containers_of(command.service):
             is_new = command.start <= container.start.at <= command.end

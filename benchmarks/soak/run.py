@@ -17,10 +17,11 @@ from typing import Any, Final
 from benchmarks.soak import checker, history, images
 from benchmarks.soak.clients import CLIENTS, DOMAIN
 from benchmarks.soak.cluster import Cluster, create_cluster
-from benchmarks.soak.history import Failover, Kind, Poll, Recorder, Report, Run
+from benchmarks.soak.history import Failover, Kind, Poll, Recorder, Run
 from benchmarks.soak.observer import Observer
 from benchmarks.soak.operations import Operator
-from benchmarks.soak.plan import Step, plan_lanes
+from benchmarks.soak.plan import Step, list_reachable, plan_lanes
+from benchmarks.soak.reports import ReasonCollector, fetch_report
 from benchmarks.soak.timeline import REPLICAS, REPORT_DELAY_S, Timeline
 from benchmarks.soak.volumes import list_volumes
 from dray.units import parse_duration
@@ -32,6 +33,7 @@ from tests.lab.wait import wait_for
 HISTORY: Final = "history.jsonl"
 RECOVERY_TIMEOUT_S: Final = 120.0
 REPORT_INTERVAL_S: Final = 2.0
+EVENTS_ATTEMPTS_MAX: Final = 3
 _FAILOVER_EVENT: Final = re.compile(r"failed over from (\S+) to \S+; at most (\S+) of writes")
 
 
@@ -46,7 +48,9 @@ def run_seed(
     directory.mkdir(parents=True, exist_ok=True)
     recorder = Recorder(directory.resolve() / HISTORY)
     _log(f"seed {seed}: creating the cluster")
-    with create_cluster(directory) as cluster, contextlib.ExitStack() as stack:
+    has_own_disks = Kind.FILL_DISK in list_reachable(seed, kinds, minutes * 60)
+    with contextlib.ExitStack() as stack:
+        cluster = stack.enter_context(create_cluster(directory, has_own_disks=has_own_disks))
         observer = Observer(cluster.hosts, recorder)
         stack.enter_context(observer.running())
         stack.callback(_save_state, cluster, directory)
@@ -55,7 +59,8 @@ def run_seed(
         cluster.require("ingress", "enable", "--image", images.CADDY, "-d")
         operator.install()
         stack.enter_context(_running_clients(cluster, recorder, seed))
-        stack.enter_context(_polling_reports(cluster, recorder))
+        reports = stack.enter_context(contextlib.ExitStack())
+        reports.enter_context(_polling_reports(cluster, recorder))
         _log(f"https://{DOMAIN} is up")
         start = time.time()
         try:
@@ -70,6 +75,7 @@ def run_seed(
             cluster.interrupted.set()
             recorder.add(_frame(cluster, start, time.time()))  # so that it can be rechecked
             raise
+        reports.close()
         records = history.load(recorder.path)
     return {"seed": seed, **checker.summarize(records)}
 
@@ -164,15 +170,20 @@ def _running_clients(cluster: Cluster, recorder: Recorder, seed: int) -> Iterato
 
 @contextlib.contextmanager
 def _polling_reports(cluster: Cluster, recorder: Recorder) -> Iterator[None]:
-    """Record `ps`, `status` and `explain` in turn, until the end of the block."""
+    """Record `ps`, `status`, `explain` and the reasons of stops, until the end of the block."""
     stopping = threading.Event()
+    reasons = ReasonCollector(cluster, recorder)
 
     def poll() -> None:
         for service in itertools.cycle([name for other in REPLICAS for name in (other, "worker")]):
             for command in ("ps", "status", "explain"):
                 if stopping.wait(REPORT_INTERVAL_S):
                     return
-                recorder.add(_fetch_report(cluster, command, service))
+                recorder.add(fetch_report(cluster, command, service))
+            if service == "worker":
+                reasons.collect_task_records()
+            else:
+                reasons.collect_events()
 
     with ThreadPoolExecutor(1) as pool:
         future = pool.submit(poll)
@@ -181,23 +192,10 @@ def _polling_reports(cluster: Cluster, recorder: Recorder) -> Iterator[None]:
         finally:
             stopping.set()
         future.result()
-
-
-def _fetch_report(cluster: Cluster, command: str, service: str) -> Report:
-    arguments = {
-        "ps": ("-p", "shop", "--format", "json"),
-        "status": ("--format", "json"),
-        "explain": (f"shop/{cluster.database if service == 'db' else service}",),
-    }[command]
-    start = time.time()
-    result = cluster.dray(command, *arguments)
-    end = time.time()
-    if command == "explain" and result.stdout:
-        return Report(command, start, end, 0, result.stdout, service)
-    with contextlib.suppress(ValueError):  # a report of trouble may come with any exit code
-        return Report(command, start, end, 0, json.loads(result.stdout))
-    about = service if command == "explain" else ""
-    return Report(command, start, end, result.returncode or 1, result.stderr.strip()[-300:], about)
+    reasons.collect_task_records()
+    for _ in range(EVENTS_ATTEMPTS_MAX):
+        if reasons.collect_events():
+            break
 
 
 def _save_state(cluster: Cluster, directory: Path) -> None:

@@ -41,6 +41,7 @@ HEALTH_CHECKED: Final = ("nginx", "web", "db", "redis", REPLICATED)
 # Faults that take a host off the network.
 OUTAGES: Final = (Kind.BLIP, Kind.POWER_CUT)
 ABSENCES: Final = (*OUTAGES, Kind.KILL_DRAY)  # those after which its daemons do not respond
+SILENCES: Final = (*ABSENCES, Kind.STARVE_CPU)  # and those in which they may respond too late
 REPORT_DELAY_S: Final = 10.0  # how far a report may lag behind reality
 RECOVERY_S: Final = 30.0  # how long after its end a fault still excuses its effects
 

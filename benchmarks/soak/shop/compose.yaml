@@ -28,7 +28,8 @@ services:
     healthcheck:
       <<: *check
       test: [CMD, wget, -qO-, "http://127.0.0.1/healthz"]
-    x-ports: ["shop.test:80/https"]
+    x-dray:
+      ingress: [{host: shop.test, port: 80, headers: {X-Route: "${ROUTE_VERSION}"}}]
     deploy: {replicas: 2, update_config: *rolling, rollback_config: {order: start-first}}
 
   web:
@@ -73,7 +74,7 @@ services:
       db: {condition: service_healthy}
 
   billing:
-    image: dray-test/busybox:1
+    image: ${BILLING_IMAGE}
     restart: unless-stopped
     init: true
     command: [sleep, "2147483647"]

@@ -13,6 +13,7 @@ from benchmarks.soak.checker import check, summarize
 from benchmarks.soak.history import (
     Command,
     DataRevert,
+    Event,
     Exited,
     Failover,
     Failure,
@@ -26,14 +27,17 @@ from benchmarks.soak.history import (
     Read,
     Record,
     Report,
+    RouteProbe,
     Run,
     SetAside,
     Signalled,
     Started,
+    TaskRecord,
     Write,
 )
-from benchmarks.soak.plan import plan_lanes
+from benchmarks.soak.plan import list_reachable, plan_lanes
 from benchmarks.soak.volumes import read_ledger
+from tests.layers import SOAK_ARGUMENTS
 
 HOSTS = [f"host{number}" for number in range(1, 6)]
 RUN = Run(100, 400, 420, HOSTS, HOSTS[:3], ["web-1"])
@@ -58,9 +62,10 @@ def start(at, slot, host, *, release="1", healthy=True, task="") -> list[Record]
     return [started, *([Health(at + 1, name, True)] if healthy and has_check else [])]
 
 
-def stop(at, container) -> list[Record]:
-    """Return a stop by the engine."""
-    return [Signalled(at, container), Exited(at + 1, container, at + 0.9)]
+def stop(at, container, reason="new revision") -> list[Record]:
+    """Return a stop by the engine, and what `ps -a` says about it."""
+    ended = [Signalled(at, container), Exited(at + 1, container, at + 0.9)]
+    return [*ended, TaskRecord(container, 1, reason)]
 
 
 def replace(at, slot, *, gap_s, release="1") -> list[Record]:
@@ -114,6 +119,7 @@ def sound_history() -> list[Record]:
             for key in range(1, 21)
         ),
         *(Read(410, 411, store, [[1, 20]]) for store in ("db", "redis", "cart")),
+        *(RouteProbe(101, 101.1, host, "1") for host in HOSTS),
         Operation(Kind.RESTART_DAEMON, 105, 108, "host2"),
         *(ps(101), explain(102, "web", 2), status(415), Progress(415, "web-1")),
     ]
@@ -233,13 +239,65 @@ INTERRUPTED_UP = Interruption(Kind.INTERRUPT_DEPLOY, 190, 230, "", "web", 2, "2"
 LEADER_CHANGE = Operation(Kind.RESTART_DAEMON, 193, 196, "host1")
 
 
+def event(at, message, task="", reason="new revision", attempt=0) -> Event:
+    """Return an event about the slot with which its message begins, seen between 190 and 300 s."""
+    return Event(
+        at, f"shop/{message.split()[0]}", f"shop/{message}", reason, task, attempt, 190, 300
+    )
+
+
+def update(*events, reason="") -> list[Record]:
+    """Replace web.1 on host1, start-first: the new task starts at 195 s, the old stops at 200."""
+    return [*start(195, "web.1", "host1"), *stop(200, "web.1@10", reason), *events]
+
+
+def lose_lease(*events, fault=BLIP) -> list[Record]:
+    """Let the guard kill the singleton at 200 s; its task runs again at 220 s."""
+    again = Started(220, "again", "host4", "billing", 1, "billing.1@10", attempt=2)
+    return [fault, Exited(200, "billing.1@10", 199.9), again, *events]
+
+
+def restarted(attempt, reason="task interrupted") -> Event:
+    """Return the event of a node's report on the singleton's task."""
+    return event(221, "billing.1 was restarted: lease expired", "billing.1@10", reason, attempt)
+
+
+def change_route(exit_code, *, stale, **claims) -> list[Record]:
+    """Deploy version 2 of the route until 230 s; host3 serves version 1 at some times."""
+    return [
+        Command(Kind.CHANGE_ROUTE, ["up"], 190, 230, exit_code, route="2", **claims),
+        *(RouteProbe(at, at + 0.1, "host1", "2") for at in (231, 270)),
+        *(RouteProbe(at, at + 0.1, "host3", "1") for at in stale),
+    ]
+
+
+def docker(exit_code, output="") -> Command:
+    """Return a `docker service update` of `web` to release 2, from 190 to 230 s."""
+    return dataclasses.replace(up(exit_code, program="docker"), output=output)
+
+
+def fault(kind, host, **fields) -> Operation:
+    """Return a fault from 195 to 255 s."""
+    return Operation(kind, 195, 255, host, **fields)
+
+
+MOVES = event(194, "web.1 moves from host1 to host1", "web.1@195")
+STOPS = event(199, "web.1 stops on host1", "web.1@10")
+TIMEOUT = dataclasses.replace(BREAK, error="TimeoutError('timed out')")
+REDIS_ERROR = Failure(200, 201, "redis-1", "redis", "host1", "MISCONF", True, needs=["redis"])
+REDIS_EXITS = [Exited(200, "redis.1@10", 199.9), *start(260, "redis.1", "host3")]
+SLOW_PULL = [
+    Operation(Kind.SLOW_REGISTRY, 190, 250),
+    Operation(Kind.DEPLOY_DOCKER, 230, 250, stops=["billing"]),
+]
+
 # Name: the records that are added, and the rule that they break.
 VIOLATIONS = {
     "a failover loses more than it states": (fail_over(written_at=180, stated_s=15), "lost-write"),
     "a failover exceeds volume_loss": (fail_over(written_at=130, stated_s=90), "lost-write"),
     "a move loses a write": (fail_over(written_at=199, stated_s=0), "lost-write"),
     "a failover starts a second writer": (
-        [BLIP, *start(200, "cart.1", "host1"), Exited(203, "cart.1@10", 202.8)],
+        [BLIP, *start(200, "cart.1", "host1"), *stop(202, "cart.1@10")],
         "two-writers",
     ),
     "an armed volume waits for its node": (
@@ -253,7 +311,7 @@ VIOLATIONS = {
     "a write is lost": ([Write(300, "db", 21)], "lost-write"),
     "an older volume serves for a while": ([Read(300, 301, "redis", [[1, 5]])], "lost-write"),
     "a singleton starts beside one that is cut off": (
-        [BLIP, *start(200, "billing.1", "host1"), Exited(203, "billing.1@10", 202.8)],
+        [BLIP, *start(200, "billing.1", "host1"), *stop(202, "billing.1@10")],
         "singleton-twice",
     ),
     "a daemon restart resets a connection": (
@@ -401,9 +459,143 @@ VIOLATIONS = {
         "broken-connection",
     ),
     "a slot runs twice": (start(200, "web.1", "host3"), "no-recovery"),
+    **{
+        f"a stop has {name}": (records, "unrecorded-stop")
+        for name, records in {
+            "no record": update(),
+            "only an exit code": update(reason="exit code 137"),
+            "an event without a reason": update(dataclasses.replace(STOPS, reason="")),
+            "only the event of its start": update(event(9, "web.1 starts on host1", "web.1@10")),
+            "only the move that created it": update(
+                event(9, "web.1 moves from host1 to host1", "web.1@10")
+            ),
+            "the event of another slot": update(event(199, "web.2 stops on host1")),
+            "the event of another node": update(event(199, "web.1 moves from host2 to host1")),
+            "the event of its successor": update(event(201, "web.1 stops on host1", "web.1@195")),
+            "no record, during a partition": lose_lease(),
+            "the event of an earlier restart": lose_lease(restarted(1)),
+            "only the event of a failure": lose_lease(restarted(1, "task failed")),
+            "the record of a later container": lose_lease(TaskRecord("billing.1@10", 2, "drained")),
+            "the record of an earlier container": [
+                *lose_lease(TaskRecord("billing.1@10", 1, "lease expired")),
+                *(*stop(222, "again"), *start(225, "billing.1", "host1")),
+            ],
+            "only the later removal of its task": lose_lease(
+                event(290, "billing.1 stops on host4", "billing.1@10")
+            ),
+        }.items()
+    },
+    "up succeeds while a proxy has the old route": (
+        change_route(0, stale=[231]),
+        "route-not-in-force",
+    ),
+    "up succeeds although a proxy rejects the route": (
+        [fault(Kind.REJECT_ROUTE, "host3"), *change_route(0, stale=[231], may_fail=True)],
+        "route-not-in-force",
+    ),
+    "another host's absence excuses no old route": (
+        [fault(Kind.BLIP, "host4"), *change_route(0, stale=[231])],
+        "route-not-in-force",
+    ),
+    "a host that has returned keeps the old route": (
+        [fault(Kind.BLIP, "host3"), *change_route(0, stale=[290])],
+        "route-not-in-force",
+    ),
+    "a later reboot brings the old route back": (
+        [Operation(Kind.POWER_CUT, 240, 245, "host3"), *change_route(0, stale=[250])],
+        "route-not-in-force",
+    ),
+    "explain hides a rejected route": (
+        [*change_route(1, stale=[231, 270], may_fail=True), explain(250, "nginx", 2)],
+        "route-not-in-force",
+    ),
+    "docker succeeds with the old release": ([docker(0)], "wrong-exit-code"),
+    "docker rolls a good release back": ([docker(0, "rollback completed")], "wrong-exit-code"),
+    "the singleton stops before its image can be there": (
+        [*SLOW_PULL, *replace(200, "billing.1", gap_s=35)],
+        "needless-stop",
+    ),
+    **{
+        f"{kind} excuses no stop": (
+            [fault(kind, "host5"), *replace(200, "db.1", gap_s=5)],
+            "needless-stop",
+        )
+        for kind in (Kind.FILL_DISK, Kind.STARVE_CPU)
+    },
+    "a full disk elsewhere excuses no exit": (
+        [fault(Kind.FILL_DISK, "host1"), *REDIS_EXITS],
+        "needless-stop",
+    ),
+    "a full disk breaks a connection to a server without data": (
+        [fault(Kind.FILL_DISK, "host1"), WEB_BREAK],
+        "broken-connection",
+    ),
+    "a dead replica stays on a full disk": (
+        [
+            fault(Kind.FILL_DISK, "host1", victims=["web.1@10"]),
+            CRASH[1],
+            *start(256, "web.1", "host1"),
+        ],
+        "no-repair",
+    ),
+    "a worker's full disk stops an etcd server": (
+        [fault(Kind.FILL_DISK, "host5"), status(210, healthy=2)],
+        "wrong-status",
+    ),
+    "a starved server resets a connection": (
+        [fault(Kind.STARVE_CPU, "host5"), BREAK],
+        "broken-connection",
+    ),
+    "a starved entry host delays a connection": (
+        [fault(Kind.STARVE_CPU, "host1"), TIMEOUT],
+        "broken-connection",
+    ),
 }
 EXCUSED = {
     "nothing happens": [],
+    "a stop in `ps -a`": update(reason="new revision"),
+    "a stop with its event": update(STOPS),
+    "a stop with the event of its move": update(MOVES),
+    "a stop that a leader with a slow clock dates": update(
+        Operation(Kind.JUMP_CLOCK, 190, 210, "host1", "-3600 s"),
+        dataclasses.replace(MOVES, at=194 - 3600),
+    ),
+    "a stop on a removed node": update(Event(199, "node host1", "was removed", "node removed")),
+    "a stop by the node, with its event": lose_lease(restarted(2)),
+    "a stop by the node, in `ps -a`": lose_lease(TaskRecord("billing.1@10", 1, "lease expired")),
+    "a task that was removed while its node was away, and restarted there": [
+        *lose_lease(restarted(2), TaskRecord("billing.1@10", 1, "node down", is_final=True)),
+        *(*stop(222, "again"), *start(225, "billing.1", "host1")),
+    ],
+    "a stop for a failed health check": lose_lease(restarted(1, "task unhealthy")),
+    "a power cut, which is no stop by dray": lose_lease(fault=fault(Kind.POWER_CUT, "host4")),
+    "a starved singleton loses its lease": lose_lease(
+        restarted(2), fault=fault(Kind.STARVE_CPU, "host4")
+    ),
+    "an old route until up returns": change_route(0, stale=[229.95]),
+    "an old route after a failed up": change_route(1, stale=[231], may_fail=True),
+    "an old route on a host that was away": [
+        fault(Kind.BLIP, "host3"),
+        *change_route(0, stale=[231, 270]),
+        explain(250, "nginx", 2),
+    ],
+    "a newer route from the next up": [
+        *change_route(0, stale=[]),
+        Command(Kind.CHANGE_ROUTE, ["up"], 280, 290, 0, route="3"),
+        RouteProbe(285, 285.1, "host1", "3"),
+    ],
+    "explain while a route spreads": [*change_route(0, stale=[225]), explain(231, "nginx", 2)],
+    "an update by docker": [*ROLLOUT, docker(0)],
+    "a rollback by docker during a fault": [BLIP, docker(0, "rollback completed")],
+    "the singleton waits for its image": [*SLOW_PULL, *replace(235, "billing.1", gap_s=2)],
+    "a store and an etcd server cannot write": [
+        fault(Kind.FILL_DISK, "host3"),
+        *(REDIS_ERROR, *REDIS_EXITS, status(210, healthy=2)),
+    ],
+    "a store refuses writes on a full disk": [fault(Kind.FILL_DISK, "host3"), REDIS_ERROR],
+    "a starved server responds too late": [
+        *(fault(Kind.STARVE_CPU, "host5"), TIMEOUT, ERROR_PAGE, status(210, ready=4)),
+    ],
     "a rename with one server at a time": [
         *rename(gap_s=1),
         Report("explain", 191, 192, 1, "no such service", "db"),
@@ -519,7 +711,7 @@ def test_keys_are_read_from_the_log_of_redis(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("missing", "rule"),
     [
-        *((kind, "vacuous") for kind in (Run, Write, Operation, Report)),
+        *((kind, "vacuous") for kind in (Run, Write, Operation, Report, RouteProbe)),
         *((kind, "no-recovery") for kind in (Read, Started, Progress)),
     ],
 )
@@ -540,7 +732,7 @@ def test_overload_is_noted_but_excuses_nothing() -> None:
 def test_saved_history_gives_the_same_verdict(tmp_path: Path) -> None:
     """A history survives its file, also when the last line is cut off."""
     records = [*sound_history(), *CRASH, ps(215), up(0), BREAK, *interrupt("move")]
-    records += revert_data(present=[24], set_aside=[22])
+    records += [*revert_data(present=[24], set_aside=[22]), *change_route(0, stale=(231,)), MOVES]
     recorder = history.Recorder(tmp_path / "history.jsonl")
     for record in records:
         recorder.add(record)
@@ -554,7 +746,7 @@ def test_plan_follows_the_seed_and_deals_every_kind() -> None:
 
     def first_steps(seed, kinds):
         lanes = plan_lanes(seed, kinds).values()
-        return [step for lane in lanes for step in itertools.islice(lane, 18)]
+        return [step for lane in lanes for step in itertools.islice(lane, 22)]
 
     assert first_steps(1, set(Kind)) == first_steps(1, set(Kind)) != first_steps(2, set(Kind))
     assert {step.kind for step in first_steps(1, set(Kind))} == set(Kind)
@@ -568,6 +760,14 @@ def test_odd_seeds_begin_with_the_other_deck() -> None:
         return {step.kind for step in itertools.islice(plan_lanes(seed, set(Kind))["project"], 8)}
 
     assert first_kinds(1).isdisjoint(first_kinds(2))
+
+
+def test_the_run_of_ci_has_no_shortages() -> None:
+    """What a starved host or a full disk does depends on the machine's speed and memory."""
+    options = dict(zip(SOAK_ARGUMENTS[::2], SOAK_ARGUMENTS[1::2], strict=True))
+    seed, duration_s = int(options["--seed"]), 60 * float(options["--minutes"])
+    assert list_reachable(seed, set(Kind), duration_s).isdisjoint({Kind.STARVE_CPU, Kind.FILL_DISK})
+    assert Kind.FILL_DISK in list_reachable(seed + 1, set(Kind), duration_s)
 
 
 def test_a_container_that_starts_again_after_a_power_cut_is_running():
