@@ -8,7 +8,7 @@ from typing import Final
 
 from dray.cluster.ingress import PROXY
 from dray.cluster.node_messages import LoadedRoutes
-from dray.model import ServiceKey
+from dray.model import NodeCondition, ServiceKey
 from dray.scheduler.ingress.core.renewal import issuer_of_certificate
 from dray.scheduler.ingress.core.routes import (
     digest_service_routes,
@@ -22,6 +22,7 @@ from dray.scheduler.store.core.snapshot import Snapshot
 __all__ = ["describe_unconfirmed_routes"]
 
 _NAMED_NODES_MAX: Final = 3
+_LOST_CONDITIONS: Final = frozenset({NodeCondition.DOWN, NodeCondition.UNREACHABLE})
 
 
 def describe_unconfirmed_routes(
@@ -38,9 +39,15 @@ def describe_unconfirmed_routes(
     names_by_cause: defaultdict[tuple[str, bool], list[str]] = defaultdict(list)
     for item in proxies:
         node, record = observed.nodes.get(item.node_id), snapshot.nodes.get(item.node_id)
-        if node is None or record is None or node.routes is None:
+        if node is None or record is None or node.condition in _LOST_CONDITIONS:
             continue
-        if not observed.is_task_serving(item.node_id, item.task.task_id):
+        if observed.is_task_broken(item.task.task_id):
+            continue
+        if node.routes is None:  # an older node never reports them
+            if wanted and (node.is_catching_up or node.condition is NodeCondition.UNKNOWN):
+                names_by_cause[" yet", False].append(record.name)
+            continue
+        if item.task.task_id not in observed.attempts:
             continue
         loaded = node.routes.get(service) or LoadedRoutes(service)
         if loaded.digest != wanted:

@@ -113,3 +113,23 @@ def test_nothing_else_is_waited_for():
     assert not describe(OPEN, OPEN, "no port")
     assert not describe(CLOSED, OPEN, state=AttemptState.FAILED)
     assert not describe(CLOSED, None)
+
+
+@pytest.mark.parametrize(
+    ("changes", "waits"),
+    [
+        ({"condition": NodeCondition.AGENT_DOWN}, True),
+        ({"routes": None, "is_catching_up": True}, True),
+        ({"routes": None}, False),
+        ({"condition": NodeCondition.DOWN}, False),
+    ],
+    ids=["its daemon restarts", "it has reconnected", "an older node", "down"],
+)
+def test_a_proxy_that_outlives_its_daemon_is_waited_for(changes, waits):
+    """It goes on serving the site without the new password."""
+    snapshot, observed = make_snapshot(CLOSED), observe(LoadedRoutes(a_key(), digest_routes(OPEN)))
+    nodes = {node_id(1): replace(observed.nodes[node_id(1)], **changes)}
+    observed = replace(observed, nodes=nodes)
+    assert (
+        bool(describe_unconfirmed_routes(snapshot, observed, TaskIndex(snapshot), a_key())) is waits
+    )
