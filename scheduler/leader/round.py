@@ -71,6 +71,7 @@ from dray.scheduler.planning.round.transactions import (
     BATCH_KEYS_MAX,
     WriteBatch,
     fences_of,
+    join_if_small,
     merge_batches,
     operation_batches,
     step_batches,
@@ -197,7 +198,6 @@ class SchedulingLoop:
         self._planning_duration_s = 0.0  # of the last plan
         self._round_scope = PlanScope({}, frozenset())
         self._step_batches: list[WriteBatch] = []
-        self._reported_step_count = 0  # steps of this round whose events are drafted
         self._dispatcher = Dispatcher(streams, clock)
         self._last_seen_revision = StoreRevision(-1)
         # A plan from before the election, or from before the last commit, would do things twice.
@@ -281,7 +281,6 @@ class SchedulingLoop:
         start_s = self._clock.monotonic_s()
         conflicts = 0
         done: list[AssignmentStep] = []
-        self._reported_step_count = 0
         self._on_round_status(None)
         with log_summary_line(self._log, "round", self._clock, reason=reason) as line:
             while True:
@@ -399,15 +398,32 @@ class SchedulingLoop:
             yield f"node {record.name} gets no new tasks, and keeps what it runs: {reason}"
 
     async def _commit_plan(self, planned: RoundPlan, outcome: _CommittedChanges) -> _CommitResult:
-        """Write verdicts, then steps, then events; send nodes what is written at once."""
-        snapshot = planned.snapshot
-        verdicts = verdict_batches(snapshot, planned.plan.verdicts)
-        for batch in merge_batches(verdicts, self._step_batches):
-            if (end := await self._commit_batch(planned, batch, outcome)) is not _CommitResult.DONE:
+        """Write verdicts, then steps, then events; send nodes what is written at once.
+
+        The last steps and the events share a transaction if that stays small. Then no task stops
+        without its event, even if this leader dies or the response is lost.
+        """
+        self._draft_events(planned)
+        verdicts = verdict_batches(planned.snapshot, planned.plan.verdicts)
+        batches = merge_batches(verdicts, self._step_batches)
+        for batch in batches:
+            steps = batch.steps[: max(0, EVENT_DRAFTS_MAX - len(outcome.committed_steps))]
+            own = list(task_action_events(planned, steps)) if steps else []
+            joined = None
+            if own and batch is batches[-1]:
+                puts = self._build_event_puts(planned.snapshot, own)
+                joined = join_if_small(WriteBatch(puts), batch)
+            end = await self._commit_batch(planned, joined or batch, outcome)
+            if end is not _CommitResult.DONE:
                 return end
+            self._unstored_events = [] if joined else [*self._unstored_events, *own]
         if (end := await self._remove_volumes(planned)) is not _CommitResult.DONE:
             return end
-        return await self._store_events(planned, outcome)
+        for batch in operation_batches(self._build_event_puts(planned.snapshot)):
+            if (end := await self._commit_batch(planned, batch, outcome)) is not _CommitResult.DONE:
+                return end
+        self._unstored_events = []
+        return _CommitResult.DONE
 
     async def _remove_volumes(self, planned: RoundPlan) -> _CommitResult:
         """Tell nodes to remove the volumes of removed projects, if this is still the leader.
@@ -514,8 +530,8 @@ class SchedulingLoop:
         except TimeoutError:
             self._log.warning("mirror is behind", revision=revision)
 
-    async def _store_events(self, planned: RoundPlan, outcome: _CommittedChanges) -> _CommitResult:
-        """Store the events of what was requested, reported and done since the last round."""
+    def _draft_events(self, planned: RoundPlan) -> None:
+        """Queue the events of what was requested and reported since the last round."""
         snapshot = planned.snapshot
         drafts = [*self._unstored_events]
         if self._previous_snapshot is not None:
@@ -528,31 +544,28 @@ class SchedulingLoop:
         drafts += self._task_failure_events.collect_new_events(
             attempts, self._dirty_projects.slot_of, now_s, self._clock.unix_s()
         )
-        fresh_steps = outcome.committed_steps[self._reported_step_count :]
-        self._reported_step_count = len(outcome.committed_steps)
-        drafts += task_action_events(planned, fresh_steps[:EVENT_DRAFTS_MAX])
         pending, fresh = pending_reasons_and_events(planned, self._pending_reasons)
         if _have_all_nodes_connected(planned):
             drafts += fresh
             self._pending_reasons = {**self._pending_reasons_outside_scope(snapshot), **pending}
-        self._previous_snapshot = snapshot
-        limited, now_unix_s = limit_drafts(drafts), self._clock.unix_s()
+        self._previous_snapshot, self._unstored_events = snapshot, drafts
+
+    def _build_event_puts(
+        self, snapshot: Snapshot, of_steps: Sequence[EventDraft] = ()
+    ) -> tuple[Put, ...]:
+        """Return the writes of the queued events, which are dated so that a retry repeats none."""
+        limited, now_unix_s = limit_drafts(self._unstored_events), self._clock.unix_s()
         self._unstored_events = [
             replace(draft, unix_s=now_unix_s) if draft.unix_s is None else draft
             for draft in limited
         ]
-        puts = event_puts(
+        return event_puts(
             snapshot.events,
-            limited,
+            [*limited, *of_steps],
             now_unix_s=now_unix_s,
             events_max=snapshot.cluster.limits.events_max,
             projects=snapshot.projects,
         )
-        for batch in operation_batches(puts):
-            if (end := await self._commit_batch(planned, batch, outcome)) is not _CommitResult.DONE:
-                return end
-        self._unstored_events = []
-        return _CommitResult.DONE
 
     def _pending_reasons_outside_scope(self, snapshot: Snapshot) -> dict[SlotKey, str]:
         """Return the pending slots that this round did not plan, of services that still exist."""

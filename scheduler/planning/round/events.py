@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import assert_never
 
-from dray.model import EventKind, EventLevel, NodeCondition, SlotKey
+from dray.model import TERMINAL_ATTEMPT_STATES, EventKind, EventLevel, NodeCondition, SlotKey
 from dray.names import NodeId, slot_name
 from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.nodes.core.observations import ConditionChange
@@ -124,6 +124,8 @@ def task_action_events(
                     message = f"{subject} starts on {_node_name(snapshot, added)}"
             case StopTask():
                 message = f"{subject} stops on {_node_name(snapshot, action.node_id)}"
+            case ForgetTask() if _may_still_run(round_plan, action):
+                message = f"{subject} stops on {_node_name(snapshot, action.node_id)}, if it runs"
             case ForgetTask():
                 continue
             case _:
@@ -137,6 +139,15 @@ def task_action_events(
         nodes = homes.get(action.slot, ())
         if added is not None and nodes and added != nodes[0]:
             yield _volume_left_behind_event(snapshot, action.slot, added, nodes)
+
+
+def _may_still_run(round_plan: RoundPlan, action: ForgetTask) -> bool:
+    """Return whether a task is given up with its node, before any event has said that it stops."""
+    attempt = round_plan.observed.attempts.get(action.task_id)
+    if attempt is not None and attempt.state in TERMINAL_ATTEMPT_STATES:
+        return False
+    tasks = round_plan.snapshot.assignments[action.node_id].tasks
+    return any(task.task_id == action.task_id and not task.stop for task in tasks)
 
 
 def _volume_left_behind_event(

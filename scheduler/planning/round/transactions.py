@@ -58,6 +58,7 @@ from dray.scheduler.store.interface import (
 __all__ = [
     "WriteBatch",
     "fences_of",
+    "join_if_small",
     "merge_batches",
     "operation_batches",
     "step_batches",
@@ -140,14 +141,18 @@ def merge_batches(verdicts: Iterable[WriteBatch], steps: Iterable[WriteBatch]) -
     Nodes learn of steps only after the commit, and each transaction waits for several disk syncs.
     """
     first, second = list(verdicts), list(steps)
-    if len(first) != 1 or not second:
-        return [*first, *second]
-    operations = (*first[0].operations, *second[0].operations)
+    joined = join_if_small(first[0], second[0]) if len(first) == 1 and second else None
+    return [joined, *second[1:]] if joined else [*first, *second]
+
+
+def join_if_small(extra: WriteBatch, steps: WriteBatch) -> WriteBatch | None:
+    """Return a batch of steps with further writes; None: they need a transaction of their own."""
+    operations = (*extra.operations, *steps.operations)
     size_bytes = sum(len(operation.value) for operation in operations if isinstance(operation, Put))
     is_small = len(operations) <= _MERGED_BATCH_KEYS_MAX and size_bytes <= _MERGED_BATCH_BYTES_MAX
     if not is_small or len({operation.key for operation in operations}) < len(operations):
-        return [*first, *second]
-    return [replace(second[0], operations=operations), *second[1:]]
+        return None
+    return replace(steps, operations=operations)
 
 
 def operation_batches(operations: Iterable[Operation]) -> Iterator[WriteBatch]:

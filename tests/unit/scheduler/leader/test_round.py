@@ -229,6 +229,20 @@ async def test_a_commit_that_fails_is_made_up_for(
         assert len(slots) == len(set(slots)) == 3
 
 
+@pytest.mark.parametrize("fault", list(CommitFault))
+async def test_a_stop_is_stored_together_with_its_event(executor, fault) -> None:
+    """Once, whatever happens to the commit."""
+    async with leading(executor) as world:
+        await world.ask(2)
+        await world.until(2)
+        world.store.fail_next_commit(fault)
+        await world.ask(1, revision=1)
+        events = events_newest_first((await world.until(1)).events)
+        assert [event.subject for event in events if event.reason == "scaled down"] == [
+            "shop/web.2"
+        ]
+
+
 async def test_events_whose_commit_is_unanswered_are_stored_once(
     executor: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
