@@ -23,6 +23,7 @@ from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.mount_check import resolve_local_mounts
+from dray.deploy.options import DeployOptions
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.deploy.protection import check_protection
 from dray.deploy.redaction import hide_values
@@ -37,7 +38,6 @@ from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
 
 if TYPE_CHECKING:
     from dray.deploy.images.docker_client import LocalImage
-    from dray.deploy.options import DeployOptions
     from dray.deploy.output import DeployOutput
     from dray.model import ProjectSpec
 
@@ -197,7 +197,10 @@ class Deployment:
                     deployed=self._deployed,
                     is_color=output.is_color,
                 )
-            await prepull_images(client, output, project, credentials)
+            # Large images may outlast the default timeout, but not a shorter one that a user chose.
+            is_hurried = options.timeout_s < DeployOptions().timeout_s
+            timeout_s = options.timeout_s if is_hurried else None
+            await prepull_images(client, output, project, credentials, timeout_s)
         return await retry_after_removal(
             client,
             output,

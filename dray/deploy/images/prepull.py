@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from dray.deploy.images.transfers import TransferDisplay
-from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, ResourceExhausted
 from dray.images import abbreviate_digests, is_sent, registry_of
 from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.views import ImageFetch, SlotState
@@ -37,6 +37,7 @@ PULL_FAILURE_HINT: Final = (
     "correct its name, log in to its registry with `docker login`, or try again"
 )
 
+_FULL_DISK_HINT: Final = "free space there, or drain the node"
 _RUNNING_STATES: Final = (SlotState.RUNNING, SlotState.UNHEALTHY)
 
 
@@ -162,6 +163,7 @@ class _PullBatch:
         self._nodes = nodes
         self._pulling_nodes: set[str] = set()
         self._pull_errors: list[str] = []
+        self._is_disk_full = False
 
     async def pull_on_nodes(self) -> bool:
         """Have all of them fetch it; return whether any has it now.
@@ -173,7 +175,7 @@ class _PullBatch:
         if self._pull_errors and not has_any:
             raise FailedPrecondition(
                 f"{self._pull_errors[0]}; nothing was changed",
-                hint=PULL_FAILURE_HINT,
+                hint=_FULL_DISK_HINT if self._is_disk_full else PULL_FAILURE_HINT,
                 context={"field": f"services.{self._pending_pull.service}.image"},
             )
         for refusal in self._pull_errors:
@@ -198,6 +200,7 @@ class _PullBatch:
             if error.context.get("image") == image.reference:
                 reason = abbreviate_digests(error.message)
                 self._pull_errors.append(f"{node} cannot pull {name}: {reason}")
+                self._is_disk_full |= isinstance(error, ResourceExhausted)
             elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
                 text = f"{node} could not pull {name} in advance: {error.message}"
                 progress.print_line(f"dray: warning: {text}")

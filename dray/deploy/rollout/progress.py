@@ -184,8 +184,8 @@ class RolloutTracker:
             if outcome is not WaitOutcome.PENDING or name not in hopeless
         ]
         for outcome in (
+            WaitOutcome.PAUSED,  # worse than a rollback, after which the old revision serves
             WaitOutcome.ROLLED_BACK,
-            WaitOutcome.PAUSED,
             WaitOutcome.FAILED,
             WaitOutcome.CRASH_LOOP,
             WaitOutcome.BLOCKED,
@@ -349,7 +349,7 @@ class RolloutTracker:
             for standing in self.service_progress()
             if standing.outcome is not WaitOutcome.CONVERGED
         ]
-        rank = {WaitOutcome.BLOCKED: 1, WaitOutcome.PENDING: 2}
+        rank = {self.outcome(): -1, WaitOutcome.BLOCKED: 1, WaitOutcome.PENDING: 2}
         unconverged.sort(key=lambda standing: rank.get(standing.outcome, 0))
         return [standing.service for standing in unconverged]
 

@@ -108,6 +108,15 @@ def test_all_services_count() -> None:
     assert _outcome(failed, wanted=wanted) is WaitOutcome.PENDING
 
 
+def test_the_outcome_is_that_of_the_service_that_is_named_first() -> None:
+    """A paused update is worse than one that was rolled back."""
+    progress = RolloutTracker({"api": 1, "db": 1})
+    back = a_service_view("api", rollout=RolloutState.ROLLED_BACK, state=SlotState.RUNNING)
+    paused = a_service_view("db", rollout=RolloutState.PAUSED)
+    progress.apply_changes(ObjectChange(service=service) for service in (back, paused))
+    assert (progress.outcome(), progress.unconverged_services()[0]) == (WaitOutcome.PAUSED, "db")
+
+
 def a_failed_job(name: str = "job", **fields: object) -> Service:
     """Return a job whose only slot has failed for good."""
     return replace(a_service_view(name, state=SlotState.FAILED), failed=1, **fields)  # type: ignore[arg-type]
