@@ -86,6 +86,21 @@ async def test_a_revert_skips_a_failed_release_which_history_marks() -> None:
         assert images(made) == {"web:1"}
 
 
+async def test_a_revert_that_was_rolled_back_can_be_repeated() -> None:
+    """Its image was denied, for example, and the login has been fixed."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        for version in ("1", "2"):
+            await deploy(made, client, release(version))
+        await client.revert_service("shop", "web", 1)
+        await client.revert_service("shop", "web", 1)
+        assert made.first.mirror.snapshot.services[a_key("web")].revision == 3
+        rollout = RolloutVerdict(a_key("web"), RolloutState.ROLLED_BACK, 2, 3)
+        await made.write(Put(rollout_key(a_key("web")), encode(rollout)))
+        await client.revert_service("shop", "web", 1)
+        assert made.first.mirror.snapshot.services[a_key("web")].revision == 4
+
+
 async def test_a_release_that_never_got_a_task_is_skipped() -> None:
     """It waited for a migration, for example, while the old task served."""
     async with cluster() as made, made.client() as client:

@@ -716,6 +716,9 @@ def revert_service(
         if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
             prepared = _with_force_counter(prepared, newest.spec.task.force + 1)
         edit = ServiceEdit(kind, prepared, changes, older.revision)
+    elif newest.reverted_from and has_failed_rollout_or_job(snapshot, ServiceKey(project, service)):
+        prepared = _with_force_counter(prepared, newest.spec.task.force + 1)  # retries that revert
+        edit = ServiceEdit(ChangeKind.REPLACED, prepared, (), older.revision)
     kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
     request = ProjectSpec(project, (prepared,))
     merged = with_merged_backups(
