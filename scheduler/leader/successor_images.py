@@ -31,6 +31,7 @@ from dray.views import ImageIdentity, ImageLayers, ImageLookup
 __all__ = ["SuccessorImages"]
 
 CHECK_TTL_S: Final = 15.0  # an image may be pruned, and a registry may come back
+RESPONSE_RETRY_S: Final = 1.0
 CONCURRENT_PULLS_MAX: Final = 4  # of one project, so that a slow registry delays no other
 _FULL_DISK_KEYS: Final = frozenset({"image", DISK_FULL_KEY})  # other limits have the same code
 
@@ -100,7 +101,8 @@ class SuccessorImages:
             self._needs_changed.set()
             self.checks = {**self.checks, need: check}
             self._checks_changed.set()
-            await self._environment.clock.sleep(CHECK_TTL_S)
+            is_urgent = check.failure and need.after_unix_s
+            await self._environment.clock.sleep(RESPONSE_RETRY_S if is_urgent else CHECK_TTL_S)
             if not check.failure or need not in self._needs:
                 return
             self._pulling.add(need)
@@ -116,13 +118,13 @@ class SuccessorImages:
         """Look for the image where a task would: on its node, in the registry, on other nodes."""
         record = self._environment.mirror.snapshot.service_revision(need.service, need.revision)
         if record is None:
-            return ImageCheck("is not asked for a revision that is no longer kept")
+            return ImageCheck("" if need.after_unix_s else "is not asked for a removed revision")
         image = record.spec.pinned_image
         is_local_only = image.pull_policy is PullPolicy.NEVER
         name = image.reference.partition("@")[0]
         lookups = [ImageLookup(n, platform=image.platform) for n in record.local_image_names]
         try:
-            if await self._puller.find_image_id(need.node_id, lookups):
+            if await self._puller.find_image_id(need.node_id, lookups) or need.after_unix_s:
                 return ImageCheck()
             if is_local_only:
                 raise NotFound("it is not on the node", context={"image": name})
@@ -136,7 +138,7 @@ class SuccessorImages:
                 error.context
             )
             failure = f"cannot pull {name}: {abbreviate_digests(error.message)}"
-            return ImageCheck(failure, is_refused or is_full)
+            return ImageCheck(failure, (is_refused or is_full) and not need.after_unix_s)
         return ImageCheck()
 
     async def _fetch(self, node_id: NodeId, record: ServiceRecord) -> None:

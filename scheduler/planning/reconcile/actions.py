@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 from dray.model import ServiceRecord, ServiceRevision, SlotKey, StoreRevision, UpdateOrder
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.placement.columns.request import ColocationGroup
+from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
@@ -280,6 +281,7 @@ class Plan:
         failures: Projects that could not be planned.
         projects_with_wakeup: The projects that requested a wake-up time; an empty name means all
             planned ones.
+        image_needs: The responses of nodes that rollouts wait for.
     """
 
     base_revision: StoreRevision
@@ -290,6 +292,7 @@ class Plan:
     wake_at_unix_s: float | None = None
     failures: tuple[PlanningFailure, ...] = ()
     projects_with_wakeup: frozenset[str] = frozenset()
+    image_needs: frozenset[ImageNeed] = frozenset()
 
     def log_fields(self) -> dict[str, int]:
         """Return the size of the plan, for the round's log line."""

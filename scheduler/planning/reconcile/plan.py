@@ -130,6 +130,7 @@ def reconcile(
         context.wake_at_unix_s,
         tuple(removed.failures),
         frozenset(context.projects_with_wakeup),
+        frozenset(context.image_needs),
     )
 
 

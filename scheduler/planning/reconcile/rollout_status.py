@@ -17,13 +17,14 @@ from dray.model import (
     ServiceRevision,
     has_data,
 )
+from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, SlotRolloutStatus
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.views import RolloutState
 
-__all__ = ["UNFINISHED_ROLLOUT_STATES", "rollout_status_by_slot"]
+__all__ = ["UNFINISHED_ROLLOUT_STATES", "confirm_reports", "rollout_status_by_slot"]
 
 UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
 
@@ -58,6 +59,34 @@ def rollout_status_by_slot(
         if check.is_final and (need.service, need.revision) == (key, target):
             return _fail_waiting_slots(views, f"{context.node_name(need.node_id)} {check.failure}")
     return views
+
+
+def confirm_reports(
+    context: PlanningContext,
+    key: ServiceKey,
+    target: ServiceRevision,
+    slots: Iterable[int],
+    after_unix_s: float,
+) -> bool:
+    """Return whether the nodes of these slots have responded after a time; if not, ask them.
+
+    A stalled node reports no exit, so its silence does not show that a task has survived.
+    """
+    checks, held = context.observed.image_checks, context.assigned_tasks.get(key, {})
+    if checks is None:
+        return True
+    is_confirmed = True
+    for node_id in {item.node_id for number in slots for item in held.get(number, ())}:
+        if context.is_down(node_id) or not context.is_registered(node_id):
+            continue
+        need, node = (
+            ImageNeed(key, target, node_id, after_unix_s),
+            context.node_observation(node_id),
+        )
+        context.image_needs.add(need)
+        has_responded = need in checks and not checks[need].failure
+        is_confirmed &= has_responded and node is not None and not node.is_catching_up
+    return is_confirmed
 
 
 def _fail_waiting_slots(

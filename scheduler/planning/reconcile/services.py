@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from dray.compose.checks.engine import stop_first_reason
@@ -64,6 +65,7 @@ from dray.scheduler.planning.reconcile.paused_updates import find_revision_fallb
 from dray.scheduler.planning.reconcile.rollback_target import with_safe_rollback_target
 from dray.scheduler.planning.reconcile.rollout_status import (
     UNFINISHED_ROLLOUT_STATES,
+    confirm_reports,
     rollout_status_by_slot,
 )
 from dray.scheduler.planning.reconcile.slots import (
@@ -312,6 +314,7 @@ def _plan_long_running_service(
         no_way_back=blocker,
         awaits=awaits,
         traffic=traffic,
+        confirm=partial(confirm_reports, context, key, target_revision(record, stored)),
         begins_by_degrees=traffic is not None
         and _needs_canary(context, record, stored)
         and _are_old_revisions_stored(context, key, views),

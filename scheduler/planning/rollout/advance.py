@@ -19,15 +19,15 @@ assignments each time, so a partly committed step is ordinary input to the next 
 - A canary update first shifts traffic in steps (`canary`). A failure in that phase rolls it back,
   whatever the policy says.
 - The rollout is complete when all slots are replaced and all batches have been settled for
-  `monitor_s`. It makes no progress while there are no slots.
+  `monitor_s`, which their nodes must confirm. It makes no progress while there are no slots.
 - Times record when the leader first saw a change; a new leader does not restart them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, TypeAlias
 
 from dray.model import (
     FailureAction,
@@ -53,6 +53,7 @@ STORED_BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
 ACTIVE_ROLLOUT_STATES: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 """The states of a rollout that is replacing tasks."""
 _ROLLBACK_STATES: Final = frozenset({RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK})
+_Confirm: TypeAlias = Callable[[Iterable[int], float], bool]
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +124,7 @@ def advance_rollout(
     awaits: str = "",
     traffic: CanaryInputs | None = None,
     begins_by_degrees: bool = False,
+    confirm: _Confirm = lambda *_: True,
 ) -> RolloutStep:
     """Return the next step of a service's rollout.
 
@@ -138,6 +140,7 @@ def advance_rollout(
         traffic: What is known of the requests to a service with canary updates; None: it is
             updated task by task.
         begins_by_degrees: A rollout that begins now moves shares of the traffic first.
+        confirm: Returns whether the reports of some slots are known to be complete up to a time.
     """
     last = verdict
     if verdict is not None and verdict.to_revision != record.revision:
@@ -164,7 +167,9 @@ def advance_rollout(
         if isinstance(result, RolloutStep):
             return result
         verdict = result
-    return _advance_rolling_update(record, verdict, target, slots, now_unix_s, no_way_back, awaits)
+    return _advance_rolling_update(
+        record, verdict, target, slots, now_unix_s, no_way_back, awaits, confirm
+    )
 
 
 def _advance_rolling_update(
@@ -175,6 +180,7 @@ def _advance_rolling_update(
     now_unix_s: float,
     no_way_back: str,
     awaits: str,
+    confirm: _Confirm,
 ) -> RolloutStep:
     """Apply the failure policy if too many new tasks have failed; otherwise advance the batches."""
     is_rollback = verdict.state is RolloutState.ROLLING_BACK
@@ -199,7 +205,7 @@ def _advance_rolling_update(
     if not is_rollback:
         verdict = replace(verdict, message=awaits)
     is_held = bool(awaits) and not is_rollback
-    return _advance_batches(verdict, policy, target, slots, now_unix_s, is_held=is_held)
+    return _advance_batches(verdict, policy, target, slots, now_unix_s, confirm, is_held=is_held)
 
 
 def _start_rollout(
@@ -298,6 +304,7 @@ def _advance_batches(
     target: ServiceRevision,
     slots: Mapping[int, SlotRolloutStatus],
     now_unix_s: float,
+    confirm: _Confirm,
     *,
     is_held: bool,
 ) -> RolloutStep:
@@ -317,8 +324,10 @@ def _advance_batches(
         (entry.settled_unix_s + policy.monitor_s for entry in batches if entry.settled_unix_s),
         default=0.0,
     )
+    watched = [number for batch in batches for number in batch.slots]
     if 0.0 < proven_at <= now_unix_s and verdict.state is RolloutState.RUNNING:
-        verdict = replace(verdict, is_proven=True)
+        is_held |= _awaits_proof(verdict, slots) and not confirm(watched, proven_at)
+        verdict = verdict if is_held else replace(verdict, is_proven=True)
     is_repair = bool(remaining) and slots[remaining[0]].needs_repair
     if remaining and (is_settled or is_repair or not policy.delay_s):
         due = settled + (policy.delay_s if batches else 0.0)
@@ -337,9 +346,10 @@ def _advance_batches(
         pass
     elif batches:
         due = settled + policy.monitor_s
-        if now_unix_s >= due:
+        if now_unix_s < due:
+            wake_at = due
+        elif confirm(watched, due):
             return RolloutStep(_finish_rollout(verdict), target)
-        wake_at = due
     elif verdict.state is RolloutState.ROLLING_BACK:  # nothing had to be restored
         return RolloutStep(_finish_rollout(verdict), target)
     else:  # tasks without a batch are monitored as one

@@ -128,7 +128,7 @@ def plan_round(
     begun = {step.action.task_id for step in steps} if wanted else set()
     waiting = tuple(action.slot for action in wanted if action.task_id not in begun)
     waiting += tuple(slot for group in gate.unplaced for slot in group.slots)
-    needs = frozenset(gate.image_needs)
+    needs = plan.image_needs | gate.image_needs
     return RoundPlan(
         snapshot, observed, plan, placement, tuple(steps), waiting, left, gate.wait_by_slot, needs
     )

@@ -6,9 +6,10 @@ A task that stops before its successor starts leaves a gap. It keeps running unt
 2. a node can take its successor; and
 3. that node has the successor's image.
 
-A task that is known not to serve waits only for the second: its node restarts it, and nothing else
-could run. A displaced task waits only for the third, or a budget would outrank a priority. One
-whose volume moves waits only for the first: that operation has checked the others.
+A task that is known not to serve skips the first; the others delay no repair, since its successor
+could not start sooner, and it may still work or recover. A displaced task waits only for the third,
+or a budget would outrank a priority. One whose volume moves waits only for the first: that
+operation has checked the others.
 """
 
 from __future__ import annotations
@@ -224,9 +225,7 @@ class StopGate:
         return {slot: node_id for slot, node_id in targets.items() if slot not in unplaced}
 
     def _can_start(self, move: MoveTask, node_id: NodeId) -> bool:
-        """Return whether a successor's image is on its node, or nothing is lost if it is not."""
-        if self._observed.is_task_broken(move.old_task_id):
-            return True
+        """Return whether a successor's image is on its node."""
         key, find = move.slot.service_key, self._snapshot.service_revision
         tasks = self._assigned[key][move.slot.slot]
         old = next(item.task for item in tasks if item.task.task_id == move.old_task_id)

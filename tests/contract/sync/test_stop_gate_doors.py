@@ -78,9 +78,9 @@ def lack_replica(snapshot, observed):
 
 
 def break_replicas(snapshot, observed):
-    """Let both replicas fail their checks while the node still pulls."""
+    """Let both replicas fail their checks."""
     attempts = {task.task_id: running(task, health=Health.UNHEALTHY) for task in TASKS}
-    return snapshot, replace(observed, attempts=attempts, image_checks={})
+    return snapshot, replace(observed, attempts=attempts)
 
 
 STOP = "shop/web.1 stops on n1: new revision"

@@ -99,11 +99,16 @@ class NodeObservation:
 
 
 class ImageNeed(NamedTuple):
-    """The image of a revision, on the node that is about to get one of its tasks."""
+    """The image of a revision, on the node that is about to get one of its tasks.
+
+    With `after_unix_s` the node has such a task, and only its response after that time matters: it
+    shows that the daemon and the engine would have reported an earlier exit.
+    """
 
     service: ServiceKey
     revision: ServiceRevision
     node_id: NodeId
+    after_unix_s: float = 0.0
 
 
 class ImageCheck(NamedTuple):

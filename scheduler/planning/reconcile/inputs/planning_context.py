@@ -25,7 +25,11 @@ from dray.names import IdFactory, NodeId, TaskId
 from dray.scheduler.planning.reconcile.damage import find_corrupt_records
 from dray.scheduler.planning.reconcile.data.network_data import NetworkFileSystems
 from dray.scheduler.planning.reconcile.inputs.accepting_nodes import is_node_schedulable
-from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
+from dray.scheduler.planning.reconcile.inputs.observed import (
+    ImageNeed,
+    NodeObservation,
+    ObservedState,
+)
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.reconcile.moves import leaving_tasks
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -57,6 +61,7 @@ class PlanningContext:
         self.wake_at_unix_s: float | None = None
         self.current_project = ""  # the one being planned; empty: none
         self.projects_with_wakeup: set[str] = set()
+        self.image_needs: set[ImageNeed] = set()
         self.assigned_tasks = TaskIndex(snapshot) if held is None else held
         self.corrupt_records = find_corrupt_records(snapshot)
         self.network_file_systems = NetworkFileSystems(observed)

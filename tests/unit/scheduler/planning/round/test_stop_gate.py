@@ -51,7 +51,7 @@ class Cluster(Leader):
     def __init__(self, spec, nodes=2, project=None):
         super().__init__(nodes, ROOM, project or ProjectSpec("shop"))
         self.now_s, self.health, self.checks = 1_000.0, Health.HEALTHY, {}
-        self.broken, self.unreported = set(), set()
+        self.broken, self.unreported, self.is_stalled = set(), set(), False
         self.ask(a_record(spec))
         self.run()
         self.first = {task.slot.slot: task.task_id for task in self.tasks()}
@@ -79,6 +79,8 @@ class Cluster(Leader):
                 now_unix_s=self.now_s,
                 ids=self.ids,
             )
+            if not self.is_stalled:
+                self.checks |= dict.fromkeys(planned.plan.image_needs, ImageCheck())
             assignments, rollouts = dict(self.snapshot.assignments), dict(self.snapshot.rollouts)
             for batch in step_batches(self.snapshot, planned.steps, EPOCH):
                 assignments |= {item.node_id: stored(item) for item in batch.assignments}
@@ -193,15 +195,41 @@ def test_a_task_stays_while_no_node_can_take_its_successor():
         assert (cluster.run().pending_slots, cluster.kept()) == ((a_slot(),), [1])
 
 
-def test_a_broken_task_and_a_users_stop_wait_for_nothing():
-    """The gate never blocks a repair."""
-    broken, stopped = update(), update()
-    broken.broken = set(broken.first.values())
-    stopped.run()
-    stopped.update(a_service(image="web:2", replicas=0))
-    for cluster in (broken, stopped):
-        cluster.run()
-        assert cluster.kept() == []
+def test_a_users_stop_waits_for_nothing():
+    """Also while an update waits."""
+    cluster = update()
+    cluster.run()
+    cluster.update(a_service(image="web:2", replicas=0))
+    cluster.run()
+    assert cluster.kept() == []
+
+
+def test_broken_tasks_wait_only_for_the_image():
+    """An unhealthy database may still work; the budget never blocks a repair."""
+    cluster = Cluster(a_service(replicas=2, dray=BUDGET))
+    cluster.broken = set(cluster.first.values())
+    cluster.update(a_service(replicas=2, image="web:2", dray=BUDGET))
+    cluster.run()
+    assert cluster.kept() == [1, 2]
+    cluster.confirm_images(2)
+    cluster.run()
+    assert cluster.kept() == []
+
+
+@pytest.mark.parametrize("replicas", [1, 2])
+def test_monitoring_ends_only_when_the_node_responds(replicas):
+    """A stalled node reports no exit: the update neither completes nor stops another task."""
+    cluster = Cluster(a_service(replicas=replicas))
+    cluster.health, cluster.is_stalled = Health.NONE, True
+    cluster.update(a_service(replicas=replicas, image="web:2"))
+    cluster.confirm_images(2)
+    for is_stalled, state in ((True, RolloutState.RUNNING), (False, RolloutState.COMPLETED)):
+        cluster.is_stalled = is_stalled
+        for _ in range(3):
+            cluster.run()
+            cluster.now_s += 10
+        assert cluster.snapshot.rollouts[a_key()].state is state
+        assert cluster.kept() == ([2] if is_stalled and replicas == 2 else [])
 
 
 def test_an_update_waits_while_another_replica_is_away():
