@@ -33,6 +33,8 @@ class _Writes:
     async def commit_or_dry_run(self, request, draft, **_):
         """Commit a draft, and wait for the mirror."""
         call = WriteContext(request_id_of(request.write), self._environment.clock.unix_s())
+        if request.write.dry_run:
+            return draft(self._environment.mirror.snapshot, call)
         intent = WriteIntent.from_request(call.request_id, request)
         outcome = await self._committer.write(intent, lambda snapshot: draft(snapshot, call))
         await self._environment.mirror.wait_revision(outcome.revision)
