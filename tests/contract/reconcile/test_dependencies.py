@@ -140,6 +140,16 @@ def test_a_rolled_back_dependency_holds_what_was_applied_with_it(is_required):
     assert stack.run()[-1] == "web:3"
 
 
+@pytest.mark.parametrize("is_required", [True, False])
+def test_an_optional_dependency_that_has_exited_is_not_waited_for(is_required):
+    """It will never be healthy; `docker compose` goes on too."""
+    needs = {"db": {**HEALTHY, "required": is_required}}
+    stack = Stack(db={**DB, "restart": "no"}, web={"depends_on": needs})
+    stack.behaviour["db", 2] = "completed"
+    stack.change("db", "web")
+    assert ("web:2" in stack.run(20)) is not is_required
+
+
 def test_a_service_whose_task_has_ended_waits_too():
     """It has no rollout that could wait."""
     stack = shop(web={"depends_on": {"migrate": COMPLETED}, "restart": "no"})

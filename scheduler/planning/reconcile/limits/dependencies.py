@@ -116,7 +116,7 @@ def _first_unmet_dependency(
                 reason = _describe_pending_update(context, other, dependency, deployed)
             if not reason and not via:
                 reason = _describe_unmet_condition(context, key, dependency)
-        if reason and (dependency.required or not _has_dependency_failed(context, key)):
+        if reason and (dependency.required or not _is_waiting_in_vain(context, key, other)):
             return f"{WAIT_PREFIX}{reason}" + (f" ({via} depends on it)" if via else "")
     return ""
 
@@ -228,6 +228,17 @@ def _lacks_health_check(context: PlanningContext, tasks: list[AssignedTask]) -> 
     attempts = [attempt for task in tasks if (attempt := context.latest_attempt(task))]
     running = [attempt for attempt in attempts if attempt.state is AttemptState.RUNNING]
     return bool(running) and all(attempt.health is Health.NONE for attempt in running)
+
+
+def _is_waiting_in_vain(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> bool:
+    """Return whether an optional dependency has failed, or has exited and is not restarted."""
+    tasks = _live_tasks(context, key)
+    has_ended = bool(tasks) and all(
+        context.matches_revision(task, record.revision) and context.has_reported_final_exit(task)
+        for task in tasks
+    )
+    is_job = record.spec.mode.kind in JOB_KINDS  # its result is stored a moment later
+    return (has_ended and not is_job) or _has_dependency_failed(context, key)
 
 
 def _has_dependency_failed(context: PlanningContext, other: ServiceKey) -> bool:
