@@ -365,6 +365,7 @@ class _Node:
             base.pool,
             self._fence,
             render_metrics=self._render_metrics,
+            require_free_ports=self._network.port_reporter.require_free,
         )
         assert parts.replicas is not None
         certificate = base.session_settings.certificate

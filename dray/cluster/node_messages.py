@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 
 from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
-from dray.cluster.port_reports import PortReport
+from dray.cluster.port_reports import PortQuery, PortReport
 from dray.cluster.replication import ReplicaSession
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport
 from dray.model import (
@@ -476,6 +476,7 @@ class OpenRelay:
     serve_repository: RepositoryDirectory | None = None
     replicas: ReplicaSession | None = None
     metrics: MetricsQuery | None = None
+    check_ports: PortQuery | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,14 @@ from dataclasses import dataclass
 
 from dray.model import PublishedPort, PublishMode, ServiceKey
 
-__all__ = ["PortRefusal", "PortReport", "ServicePorts", "digest_ports"]
+__all__ = ["PortQuery", "PortRefusal", "PortReport", "ServicePorts", "digest_ports"]
+
+
+@dataclass(frozen=True, slots=True)
+class PortQuery:
+    """Ports that a service is about to publish; each has a fixed number."""
+
+    ports: tuple[PublishedPort, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

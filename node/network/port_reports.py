@@ -7,8 +7,10 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from dray.clock import Clock, sleep_in_step
-from dray.cluster.port_reports import PortReport, ServicePorts
+from dray.cluster.port_reports import PortQuery, PortReport, ServicePorts
 from dray.daemon.tasks import wait_for_first
+from dray.errors import AlreadyExists
+from dray.model import PortProtocol
 from dray.node.network.core.busy_ports import BusyPortTracker
 from dray.node.network.linux.port_claims import PortClaim, PortClaims
 
@@ -45,6 +47,24 @@ class PortReporter:
                 await send(report)
                 sent = report
             await wait_for_first(self._changed.wait(), sleep_in_step(self._clock, PROBE_INTERVAL_S))
+
+    async def require_free(self, query: PortQuery) -> None:
+        """Probe ports twice, since a connection or an exiting process holds one only briefly.
+
+        Raises:
+            AlreadyExists: Another program holds one.
+        """
+        busy = {
+            PortClaim(port.protocol.name.lower(), port.listens_on, port.published)
+            for port in query.ports
+            if port.protocol in (PortProtocol.TCP, PortProtocol.UDP)
+        }
+        busy -= set(await asyncio.to_thread(self._claims.list_not_busy, busy))
+        if busy:
+            await self._clock.sleep(PROBE_INTERVAL_S)
+            busy -= set(await asyncio.to_thread(self._claims.list_not_busy, busy))
+        if busy:
+            raise AlreadyExists(f"port {min(busy)} is used by another program")
 
     async def _find_busy_ports(self) -> tuple[str, ...]:
         """Probe without claiming: a program that restarts should get its port back."""

@@ -1,4 +1,4 @@
-"""Brings the images that the stop gate waits for to their nodes, during one leader term."""
+"""Brings successors' images to their nodes and checks their ports, for the stop gate."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ from dray.model import NodeCondition, PullPolicy, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.api.contents import ProjectContentStore
 from dray.scheduler.api.context import ApiEnvironment
+from dray.scheduler.leader.successor_ports import find_port_conflict
 from dray.scheduler.nodes.core.image_sources import list_image_sources
 from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
@@ -119,6 +120,10 @@ class SuccessorImages:
         record = self._environment.mirror.snapshot.service_revision(need.service, need.revision)
         if record is None:
             return ImageCheck("" if need.after_unix_s else "is not asked for a removed revision")
+        if not need.after_unix_s:
+            relays, snapshot = self._environment.relays, self._environment.mirror.snapshot
+            if conflict := await find_port_conflict(relays, snapshot, record, need.node_id):
+                return ImageCheck(f"cannot publish: {conflict}", is_final=True)
         image = record.spec.pinned_image
         is_local_only = image.pull_policy is PullPolicy.NEVER
         name = image.reference.partition("@")[0]

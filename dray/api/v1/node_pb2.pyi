@@ -2214,6 +2214,7 @@ class OpenRelay(_message.Message):
     SERVE_REPOSITORY_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
     METRICS_FIELD_NUMBER: _builtins.int
+    CHECK_PORTS_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
     @_builtins.property
@@ -2296,6 +2297,10 @@ class OpenRelay(_message.Message):
     def metrics(self) -> Global___MetricsQuery:
         """Send the node's metrics as `archive`: Prometheus' text format, compressed with gzip."""
 
+    @_builtins.property
+    def check_ports(self) -> Global___PortQuery:
+        """End with ALREADY_EXISTS if another program holds one of some ports."""
+
     def __init__(
         self,
         *,
@@ -2319,16 +2324,41 @@ class OpenRelay(_message.Message):
         serve_repository: _backup_pb2.RepositoryDirectory | None = ...,
         replicas: _replication_pb2.ReplicaSession | None = ...,
         metrics: Global___MetricsQuery | None = ...,
+        check_ports: Global___PortQuery | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "serve_repository", b"serve_repository", "storage", b"storage", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
 Global___OpenRelay: _TypeAlias = OpenRelay  # noqa: Y015
+
+@_typing.final
+class PortQuery(_message.Message):
+    """Ports that a service is about to publish."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PORTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ports(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.PublishedPort]:
+        """Each has a fixed number."""
+
+    def __init__(
+        self,
+        *,
+        ports: _abc.Iterable[_spec_pb2.PublishedPort] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ports", b"ports"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PortQuery: _TypeAlias = PortQuery  # noqa: Y015
 
 @_typing.final
 class ProjectImageRequest(_message.Message):

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import posixpath
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from typing import Any, Final
 
 import grpc
@@ -20,6 +20,7 @@ from dray.api.v1 import node_pb2, node_pb2_grpc, stream_pb2
 from dray.clock import Clock
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory
 from dray.cluster.node_messages import MembersQuery, MetricsQuery, OpenRelay
+from dray.cluster.port_reports import PortQuery
 from dray.cluster.replication import ReplicaSession
 from dray.convert import CHUNK_BYTES_MAX, error_to_proto, from_proto, to_proto
 from dray.daemon.log import Logger
@@ -116,6 +117,7 @@ class RelayDependencies:
         pool: Pool | None = None,
         fence: Fence | None = None,
         render_metrics: Callable[[], bytes] | None = None,
+        require_free_ports: Callable[[PortQuery], Awaitable[None]] | None = None,
     ) -> None:
         """Hold the parts; without a pool and a fence, the node replicates no volumes."""
         self.agent = agent
@@ -130,6 +132,7 @@ class RelayDependencies:
         self.backup_jobs = BackupJobs(agent, runtime, self.volume_transfers, clock, log)
         self.fence = fence
         self.render_metrics = render_metrics  # blocks
+        self.require_free_ports = require_free_ports
         self.replicas = (
             None
             if pool is None
@@ -297,6 +300,8 @@ class _Relay:
                 await self._serve_replica_commands(self._parts.replicas, self._parts.fence)
             case OpenRelay(metrics=MetricsQuery()) if self._parts.render_metrics:
                 await self._send_in_chunks(await asyncio.to_thread(self._parts.render_metrics))
+            case OpenRelay(check_ports=PortQuery() as ports) if self._parts.require_free_ports:
+                await self._parts.require_free_ports(ports)
             case _:
                 raise Unimplemented(
                     "this node's version of dray does not support this request",

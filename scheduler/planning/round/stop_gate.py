@@ -4,7 +4,7 @@ A task that stops before its successor starts leaves a gap. It keeps running unt
 
 1. its service can spare it (`unavailable_max`), counting replicas that are down for any reason;
 2. a node can take its successor; and
-3. that node has the successor's image.
+3. that node has the successor's image, and no other program holds its ports.
 
 A task that is known not to serve skips the first; the others delay no repair, since its successor
 could not start sooner, and it may still work or recover. A displaced task waits only for the third,
@@ -225,12 +225,17 @@ class StopGate:
         return {slot: node_id for slot, node_id in targets.items() if slot not in unplaced}
 
     def _can_start(self, move: MoveTask, node_id: NodeId) -> bool:
-        """Return whether a successor's image is on its node."""
+        """Return whether a successor's image is on its node, and its ports are free."""
         key, find = move.slot.service_key, self._snapshot.service_revision
         tasks = self._assigned[key][move.slot.slot]
         old = next(item.task for item in tasks if item.task.task_id == move.old_task_id)
         before, after = find(key, old.service_revision), find(key, move.service_revision)
-        is_same = before and after and before.local_image_names == after.local_image_names
+        is_same = (
+            before
+            and after
+            and (before.local_image_names, before.spec.ports)
+            == (after.local_image_names, after.spec.ports)
+        )
         return (bool(is_same) and node_id == move.old_node_id) or self._has_image(move, node_id)
 
     def _has_image(self, start: CreateTask | MoveTask, node_id: NodeId) -> bool:

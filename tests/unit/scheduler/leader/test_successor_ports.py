@@ -1,0 +1,33 @@
+"""When a new port keeps the old task from stopping."""
+
+import pytest
+
+from dray.errors import AlreadyExists, Unimplemented
+from dray.model import PublishedPort, PublishMode
+from dray.scheduler.leader.successor_ports import find_port_conflict
+from tests.builders import a_node, a_record, a_service, a_snapshot, a_task, node_id
+from tests.contract.client.rig import FakeRelays
+
+BUSY, OLD = [AlreadyExists("port 81/tcp is used by another program")], [Unimplemented("old")]
+
+
+@pytest.mark.parametrize(
+    ("port", "own", "other", "is_conflict"),
+    [
+        (PublishedPort(80, 81), BUSY, BUSY, True),
+        (PublishedPort(80, 81), BUSY, [], False),
+        (PublishedPort(80, 81), OLD, BUSY, False),
+        (PublishedPort(80, 81, mode=PublishMode.HOST), BUSY, [], True),
+        (PublishedPort(80, 81, takes_over=True), BUSY, BUSY, False),
+        (PublishedPort(80, 80), BUSY, BUSY, False),
+    ],
+    ids=["everywhere", "on one node", "older node", "host mode", "taken over", "not new"],
+)
+async def test_a_conflict(port, own, other, is_conflict):
+    """In ingress mode, one node that can publish it is enough."""
+    old = a_record(a_service(ports=(PublishedPort(80, 80),)))
+    snapshot = a_snapshot([old], {1: [a_task(1)]}, nodes=[a_node(2)])
+    relays = FakeRelays()
+    relays.scripts = {node_id(1): own, node_id(2): other}
+    new = a_record(a_service(ports=(port,)), revision=2)
+    assert bool(await find_port_conflict(relays, snapshot, new, node_id(1))) is is_conflict
