@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dray.model import (
+    TERMINAL_ATTEMPT_STATES,
     Assignment,
     AttemptState,
     Dependency,
@@ -292,6 +293,8 @@ def find_unmet_dependency(
     for dependency in dependencies:
         states = local.get(ServiceKey(project, dependency.service), [])
         states = [state for state in states if state.is_wanted]
+        if not dependency.required and any(map(_has_ended_or_failed, states)):
+            continue
         if states and not any(_is_condition_met(dependency.condition, state) for state in states):
             return f"waits for {dependency.service} {_CONDITION_PHRASES[dependency.condition]}"
     return ""
@@ -302,6 +305,11 @@ _CONDITION_PHRASES: Final = {
     DependencyCondition.HEALTHY: "to be healthy",
     DependencyCondition.COMPLETED: "to complete",
 }
+
+
+def _has_ended_or_failed(state: TaskState) -> bool:
+    has_ended = state.attempt > 1 or state.state in TERMINAL_ATTEMPT_STATES
+    return has_ended or state.health is Health.UNHEALTHY
 
 
 def _is_condition_met(condition: DependencyCondition, state: TaskState) -> bool:

@@ -233,6 +233,18 @@ def test_the_migration_of_a_later_update_holds_up_no_start(attempt, job_state, w
     assert drop_unrelated_jobs([db, job], task, local) == ([db, job] if waits else [db])
 
 
+@pytest.mark.parametrize(
+    "state", [AttemptState.PULLING, AttemptState.COMPLETED, AttemptState.FAILED]
+)
+def test_an_optional_dependency_is_waited_for_until_it_ends(state) -> None:
+    """As the leader does."""
+    optional = Dependency("db", DependencyCondition.HEALTHY, required=False)
+    reason = find_unmet_dependency(
+        [optional], "shop", {ServiceKey("shop", "db"): [a_state(1, state)]}
+    )
+    assert bool(reason) is (state is AttemptState.PULLING)
+
+
 def test_what_sleeps_is_not_waited_for() -> None:
     """Whoever connects to it wakes it."""
     asleep = a_state(1, AttemptState.COMPLETED, next_attempt_unix_s=ASLEEP_UNTIL_UNIX_S)
