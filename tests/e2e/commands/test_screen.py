@@ -14,6 +14,8 @@ services:
     image: dray-test/busybox:1
     command: [sh, -c, "{command}; exec sleep 1000"]
     stop_grace_period: 1s
+    deploy: {{update_config: {{failure_action: pause}}}}
+    restart: "no"
     healthcheck: {{test: [CMD, test, -e, /tmp/well], interval: 1s, timeout: 5s, retries: 1}}
 """
 
