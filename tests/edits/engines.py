@@ -16,7 +16,7 @@ from typing import Any, Final, TypeAlias
 import dns.message
 import dns.rdatatype
 
-from dray.node.runtime.default_limits import read_default_pids_limit
+from dray.node.runtime.default_limits import DEFAULT_PIDS_MIN
 from tests.e2e.cluster import Cluster
 from tests.e2e.scene import ASK
 from tests.edits.files import ADDED_LABELS, VARIABLES, File, a_file, edited, text_of
@@ -58,6 +58,12 @@ def _below(*path: str) -> Callable[[Json], Json]:
     return read
 
 
+def _read_pids_limit(inspected: Json) -> object:
+    """Return a limit from the file; the default varies with the host's process namespace."""
+    limit = inspected["HostConfig"]["PidsLimit"]
+    return "the default" if (limit or 0) >= DEFAULT_PIDS_MIN else limit
+
+
 def _limits(inspected: Json) -> dict[str, int]:
     return {each["Name"]: each["Hard"] for each in inspected["HostConfig"]["Ulimits"] or ()}
 
@@ -82,7 +88,7 @@ _TOLD: Final[Mapping[str, tuple[Callable[[Json], Json], Callable[[Json], Json], 
     "mem_limit": (_below("HostConfig", "Memory"), _size, 0),
     "cpu_shares": (_below("HostConfig", "CpuShares"), _same, 0),
     "cpus": (_below("HostConfig", "NanoCpus"), lambda cpus: int(cpus * 10**9), 0),
-    "pids_limit": (_below("HostConfig", "PidsLimit"), _same, read_default_pids_limit()),
+    "pids_limit": (_read_pids_limit, _same, "the default"),
     "oom_score_adj": (_below("HostConfig", "OomScoreAdj"), _same, 0),
     "pid": (_below("HostConfig", "PidMode"), _same, ""),
 }
