@@ -104,7 +104,8 @@ async def test_a_pause_is_no_failure_of_the_task(rig: DockerRig, tmp_path: Path)
     """Checks that fail during it are ignored, later ones are not, and a stop waits for the thaw."""
     node = await asyncio.to_thread(Rig, tmp_path / "node", rig.connect, network="bridge")
     node.wait_s = 40.0
-    sick, mounts = tmp_path / "sick", (Mount(MountKind.BIND, str(tmp_path), "/data"),)
+    sick = tmp_path / "sick"
+    mounts = (Mount(MountKind.BIND, str(tmp_path), "/data", read_only=True),)  # so it is restarted
     test = ("sh", "-c", "! test -e /data/sick")
     check = Healthcheck(HealthcheckKind.EXEC, test, interval_s=1.0, timeout_s=1.0, retries=1)
     entry = an_entry(
