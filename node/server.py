@@ -98,6 +98,7 @@ from dray.node.rejoin import rejoin
 from dray.node.resources.engine_changes import report_engine_changes
 from dray.node.resources.gpus import NvidiaGpus
 from dray.node.resources.monitor import HostMonitor
+from dray.node.runtime.default_limits import read_default_pids_limit
 from dray.node.runtime.docker.logins import read_node_login
 from dray.node.runtime.interface import Runtime, VolumeRequest
 from dray.node.settings import NodeSettings
@@ -167,7 +168,8 @@ class Server:
         pool = Pool(
             settings.data_dir / POOL_DIRECTORY, settings.pool, settings.pool_size, self._log
         )
-        runtime = PoolRuntime(socket_path, pool, own_login=read_node_login)
+        pids = await asyncio.to_thread(read_default_pids_limit)
+        runtime = PoolRuntime(socket_path, pool, own_login=read_node_login, default_pids=pids)
         base = _BaseComponents(
             disk,
             runtime,

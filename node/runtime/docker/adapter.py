@@ -37,7 +37,7 @@ from dray.errors import (
 from dray.model import Health, Healthcheck, ImageOptions, StringMap
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
-from dray.node.runtime.default_limits import read_default_pids_limit
+from dray.node.runtime.default_limits import DEFAULT_PIDS_MIN
 from dray.node.runtime.docker.client import (
     CONCURRENT_CALLS_MAX,
     EngineApiError,
@@ -164,6 +164,7 @@ class DockerRuntime:
         answer_timeout_s: float = RESPONSE_TIMEOUT_S,
         pull_silence_max_s: float = STALL_TIMEOUT_S,
         own_login: NodeLoginReader | None = None,
+        default_pids: int = DEFAULT_PIDS_MIN,
     ) -> None:
         """Set the engine's socket; nothing is sent yet.
 
@@ -172,7 +173,9 @@ class DockerRuntime:
             answer_timeout_s: Timeout for the response to a call.
             pull_silence_max_s: Seconds without data from a registry after which a pull is refused.
             own_login: Tried when a registry refuses a project's credentials; None: nothing is.
+            default_pids: The process limit of a container that sets none.
         """
+        self._default_pids = default_pids
         self._client = EngineClient(socket_path, answer_timeout_s=answer_timeout_s)
         self._start_semaphore = asyncio.Semaphore(concurrent_start_limit(os.cpu_count() or 1))
         self._stuck_start_count = 0
@@ -236,9 +239,12 @@ class DockerRuntime:
         request = await self._log_defaults.apply(request, self._acquire_start_slot)
         api, limits = await self._client.get_api_version(), request.spec.limits
         cpus = await self._get_cpu_count() if limits.cpu_millis is not None else 0
-        pids = await asyncio.to_thread(read_default_pids_limit)
         prepared = build_create_body(
-            request, api=api, image_entrypoint=entrypoint, cpus=cpus, default_pids=pids
+            request,
+            api=api,
+            image_entrypoint=entrypoint,
+            cpus=cpus,
+            default_pids=self._default_pids,
         )
         if isinstance(prepared, Refused):
             return prepared
