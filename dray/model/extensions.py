@@ -279,7 +279,7 @@ class ServiceExtensions:
             `ONLY_BY_HAND`; empty: run once when applied.
         schedule_timezone: IANA name; empty: UTC.
         unavailable_max: Disruption budget: replicas that may be unavailable or moving at once
-            during a drain or rebalance; None: all, since each one's replacement starts first.
+            during an update, a drain, a rebalancing or a volume move; None: all.
         autoscale: Bounds of automatic scaling, or None.
         rebalance: Whether rebalancing moves its tasks; None: the cluster's setting.
         ingress: Its ingress routes.

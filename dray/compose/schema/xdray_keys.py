@@ -518,7 +518,8 @@ SERVICE_KEYS: Final = (
     KeySpec(
         "unavailable_max",
         XDrayValueKind.INTEGER,
-        "Disruption budget: replicas that may be down or moving during a drain; all by default.",
+        "Disruption budget: replicas that may be down during an update, a drain or a volume move; "
+        "all by default. 0 forbids drains and rebalancing, and counts as 1 otherwise.",
         minimum=0,
         maximum=1_000_000,
     ),
