@@ -60,7 +60,9 @@ def plain_cluster(lab: Lab) -> Cluster:
 
 
 @contextlib.contextmanager
-def made(names: Collection[str], *, is_plain: bool, release: str = "") -> Iterator[dict[str, Way]]:
+def made(
+    names: Collection[str], *, is_plain: bool, release: str = "", has_health_check: bool = False
+) -> Iterator[dict[str, Way]]:
     """Give the ways by name; none of them runs."""
     # Swarm does not bear live-restore.
     with Lab.up(HOSTS, engine={"live-restore": False}, releases=[release] * HOSTS) as lab:
@@ -68,9 +70,12 @@ def made(names: Collection[str], *, is_plain: bool, release: str = "") -> Iterat
         found: dict[str, Way] = {}
         if "dray" in names or "encrypted" in names:
             cluster = plain_cluster(lab) if is_plain else formed_cluster(lab, MANAGERS)
-            found["dray"] = Dray(cluster, lab.hosts)
-            found["encrypted"] = Dray(cluster, lab.hosts, is_encrypted=True)
-        found |= {"swarm": Swarm(lab.hosts), "docker": Engines(lab.hosts)}
+            found["dray"] = Dray(cluster, lab.hosts, has_health_check=has_health_check)
+            found["encrypted"] = Dray(
+                cluster, lab.hosts, is_encrypted=True, has_health_check=has_health_check
+            )
+        found["swarm"] = Swarm(lab.hosts, has_health_check=has_health_check)
+        found["docker"] = Engines(lab.hosts)
         yield {name: way for name, way in found.items() if name in names}
 
 
@@ -129,6 +134,7 @@ def main() -> None:
     parser.add_argument("--into", type=Path, metavar="FILE", help="results that turns are added to")
     parser.add_argument("--plain", action="store_true", help="dray without certificates")
     parser.add_argument("--release", choices=SUITES, default="", help="of Debian, for all hosts")
+    parser.add_argument("--health-check", action="store_true", help="for the 20 replicas")
     given = parser.parse_args()
     told = about("everyday")
     keep = keeper(given.into, told)
@@ -136,7 +142,12 @@ def main() -> None:
     # What was measured until then counts.
     with (
         contextlib.suppress(KeyboardInterrupt),
-        made(given.ways, is_plain=given.plain, release=given.release) as ways,
+        made(
+            given.ways,
+            is_plain=given.plain,
+            release=given.release,
+            has_health_check=given.health_check,
+        ) as ways,
     ):
         told["engine"] = next(iter(ways.values())).hosts[0].docker.version()["Version"]
         for turn in measure(ways, given.only, given.turns, str(told["commit"])):

@@ -40,6 +40,9 @@ ONE: Final = (
     "cat /proc/sys/kernel/random/uuid > /www/index.html; httpd -p 80 -h /www; "
     "trap 'exit 0' TERM; sleep 100000 & wait",
 )
+# It passes at once, so the time is the orchestrator's and the engine's.
+HEALTH_CHECK: Final = "    healthcheck: {test: 'true', interval: 1s}\n"
+HEALTH_CHECK_FLAGS: Final = ("--health-cmd", "true", "--health-interval", "1s")
 COMPOSE: Final = f"""
 name: shop
 services:
@@ -183,6 +186,7 @@ class Dray:
     web: str = "web.shop.dray.internal"
     tasks: str = "tasks.web.shop.dray.internal"
     one: str = "one.shop.dray.internal"
+    has_health_check: bool = False
 
     @contextlib.contextmanager
     def alone(self) -> Iterator[None]:
@@ -197,7 +201,8 @@ class Dray:
 
     def serve(self) -> None:
         """Bring the project up."""
-        self.cluster.up(COMPOSE, "--timeout", f"{LIMIT_S:g}s", limit_s=LIMIT_S)
+        text = COMPOSE.replace("  web:\n", "  web:\n" + HEALTH_CHECK * self.has_health_check)
+        self.cluster.up(text, "--timeout", f"{LIMIT_S:g}s", limit_s=LIMIT_S)
 
     def clear(self) -> None:
         """Take the project down."""
@@ -245,6 +250,7 @@ class Swarm:
     web: str = "web"
     tasks: str = "web"
     one: str = "one"
+    has_health_check: bool = False
 
     @contextlib.contextmanager
     def alone(self) -> Iterator[None]:
@@ -260,7 +266,8 @@ class Swarm:
 
     def serve(self) -> None:
         """Create both services."""
-        self._create("web", WEB.reference, replicas=REPLICAS)
+        flags = HEALTH_CHECK_FLAGS if self.has_health_check else ()
+        self._create("web", *flags, WEB.reference, replicas=REPLICAS)
         self._create("one", BUSYBOX.reference, *ONE, replicas=1)
         wait_whole(self)
 
