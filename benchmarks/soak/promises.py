@@ -254,8 +254,7 @@ def _lost_during_stop(
 ) -> list[Container]:
     """Return the serving replicas that a fault killed after a container's stop may have begun."""
     at = container.stopped
-    delays = [Kind.HANG_ENGINE, Kind.STARVE_CPU]
-    hangs = timeline.operations(delays, at - DRAIN_S, at, [container.start.host])
+    hangs = timeline.operations([Kind.HANG_ENGINE], at - DRAIN_S, at, [container.start.host])
     since = min([at, *(hang.start for hang in hangs)]) - DRAIN_S
     return [
         other

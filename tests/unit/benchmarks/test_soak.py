@@ -651,10 +651,6 @@ EXCUSED = {
         *lose_successor(180),
         Operation(Kind.HANG_ENGINE, 179, 199.8, "host1"),
     ],
-    "a successor is lost while a starved host delays the signal": [
-        *lose_successor(180),
-        Operation(Kind.STARVE_CPU, 179, 199.8, "host1"),
-    ],
     "reports that lag by less than 10 s": [*CRASH, ps(208), explain(208, "web", 2)],
     "a failed migration that changes nothing": [up(1, "bad-2", may_fail=True, is_blocked=True)],
     "a failure during a fault": [BLIP, up(4)],
