@@ -16,7 +16,6 @@ from typing import Any, Final, TypeAlias
 import dns.message
 import dns.rdatatype
 
-from dray.node.runtime.default_limits import DEFAULT_PIDS_MIN
 from tests.e2e.cluster import Cluster
 from tests.e2e.scene import ASK
 from tests.edits.files import ADDED_LABELS, VARIABLES, File, a_file, edited, text_of
@@ -58,10 +57,10 @@ def _below(*path: str) -> Callable[[Json], Json]:
     return read
 
 
-def _read_pids_limit(inspected: Json) -> object:
-    """Return a limit from the file; the default varies with the host's process namespace."""
-    limit = inspected["HostConfig"]["PidsLimit"]
-    return "the default" if (limit or 0) >= DEFAULT_PIDS_MIN else limit
+def _read_default_pids_limit(host: Host) -> int:
+    """Return the limit that the manual promises; each host's process namespace has its own."""
+    paths = [f"/proc/sys/kernel/{name}" for name in ("pid_max", "threads-max")]
+    return max(4_096, min(map(int, host.exec(["cat", *paths]).stdout.split())) // 4)
 
 
 def _limits(inspected: Json) -> dict[str, int]:
@@ -88,7 +87,7 @@ _TOLD: Final[Mapping[str, tuple[Callable[[Json], Json], Callable[[Json], Json], 
     "mem_limit": (_below("HostConfig", "Memory"), _size, 0),
     "cpu_shares": (_below("HostConfig", "CpuShares"), _same, 0),
     "cpus": (_below("HostConfig", "NanoCpus"), lambda cpus: int(cpus * 10**9), 0),
-    "pids_limit": (_read_pids_limit, _same, "the default"),
+    "pids_limit": (_below("HostConfig", "PidsLimit"), _same, _read_default_pids_limit),
     "oom_score_adj": (_below("HostConfig", "OomScoreAdj"), _same, 0),
     "pid": (_below("HostConfig", "PidMode"), _same, ""),
 }
@@ -205,6 +204,7 @@ def _differences(host: Host, file: File) -> Iterator[str]:
 def _of_container(host: Host, file: File, service: File, inspected: Json) -> Iterator[str]:
     for key, (read, as_told, default) in _TOLD.items():
         wanted = as_told(service[key]) if key in service else default
+        wanted = wanted(host) if callable(wanted) else wanted
         if (found := read(inspected)) != wanted and (found or wanted):
             yield f"{key} is {found!r}"
     config = inspected["Config"]
