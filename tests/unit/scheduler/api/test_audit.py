@@ -55,5 +55,5 @@ def test_removed_volumes_are_named():
     ],
 )
 def test_the_options_of_a_change_are_named_without_credentials(request_, details):
-    """A dry run is told from a real one."""
+    """The log distinguishes a dry run from a real one."""
     assert extract_request_fields(request_, "") == {"details": details}
