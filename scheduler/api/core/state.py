@@ -61,6 +61,7 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY_NOTE_SUFFIX
+from dray.scheduler.planning.reconcile.rollout_status import CONFIRMATION_NOTE_PREFIX
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
 from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -460,7 +461,7 @@ class ClusterState:
         stuck = describe_stuck_runs(self.snapshot, record, self.tasks_of, self.now_unix_s)
         blockers = drain_blockers(self.snapshot, self.leader_state, tasks)
         if is_rolling and not blockers:
-            blockers = self._blocked_update_reasons(tasks)
+            blockers = self._blocked_update_reasons(key, tasks)
         observed = self.leader_state.observed if self.leader_state else ObservedState()
         unrouted = describe_unconfirmed_routes(self.snapshot, observed, self.task_index, key)
         ports = assess_ports(self.snapshot, observed, key, tasks, self.now_unix_s)
@@ -484,9 +485,14 @@ class ClusterState:
             ports.lacking_count,
         )
 
-    def _blocked_update_reasons(self, tasks: list[Task]) -> list[str]:
-        """Return why running tasks cannot be replaced, once for each reason."""
-        pending = self.leader_state.pending_reasons if self.leader_state else {}
+    def _blocked_update_reasons(self, key: ServiceKey, tasks: list[Task]) -> list[str]:
+        """Return why an update does not go on, once for each reason."""
+        if self.leader_state is None:
+            return []
+        note = self.leader_state.planning_notes.get(f"{key.project}/{key.service}", "")
+        if note.startswith(CONFIRMATION_NOTE_PREFIX):
+            return [note]
+        pending = self.leader_state.pending_reasons
         reasons = (pending.get(task.slot) for task in tasks if task.state is SlotState.RUNNING)
         return [f"the update waits: {reason}" for reason in dict.fromkeys(reasons) if reason]
 

@@ -17,6 +17,7 @@ from dray.model import (
     ServiceRevision,
     has_data,
 )
+from dray.scheduler.planning.reconcile.actions import StatusNote
 from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -24,8 +25,15 @@ from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, SlotRolloutSt
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.views import RolloutState
 
-__all__ = ["UNFINISHED_ROLLOUT_STATES", "confirm_reports", "rollout_status_by_slot"]
+__all__ = [
+    "CONFIRMATION_NOTE_PREFIX",
+    "UNFINISHED_ROLLOUT_STATES",
+    "confirm_reports",
+    "rollout_status_by_slot",
+]
 
+CONFIRMATION_NOTE_PREFIX: Final = "the update waits for"
+LATE_RESPONSE_S: Final = 2.0
 UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
 
 
@@ -65,18 +73,21 @@ def confirm_reports(
     context: PlanningContext,
     key: ServiceKey,
     target: ServiceRevision,
+    notes: list[StatusNote],
     slots: Iterable[int],
     after_unix_s: float,
 ) -> bool:
     """Return whether the nodes of these slots have responded after a time; if not, ask them.
 
-    A stalled node reports no exit, so its silence does not show that a task has survived.
+    A stalled node reports no exit, so its silence does not show that a task has survived. A late
+    response adds to `notes`.
     """
     checks, held = context.observed.image_checks, context.assigned_tasks.get(key, {})
     if checks is None:
         return True
-    is_confirmed = True
-    for node_id in {item.node_id for number in slots for item in held.get(number, ())}:
+    silent = []
+    live = (item for number in slots for item in held.get(number, ()) if not item.task.stop)
+    for node_id in {item.node_id for item in live}:
         if context.is_down(node_id) or not context.is_registered(node_id):
             continue
         need, node = (
@@ -84,9 +95,17 @@ def confirm_reports(
             context.node_observation(node_id),
         )
         context.image_needs.add(need)
-        has_responded = need in checks and not checks[need].failure
-        is_confirmed &= has_responded and node is not None and not node.is_catching_up
-    return is_confirmed
+        if need not in checks or checks[need].failure or node is None or node.is_catching_up:
+            silent.append(context.node_name(node_id))
+    if silent and context.now_unix_s < after_unix_s + LATE_RESPONSE_S:
+        context.request_wakeup_at(after_unix_s + LATE_RESPONSE_S)
+    elif silent:
+        message = (
+            f"{CONFIRMATION_NOTE_PREFIX} {min(silent)} to confirm that its new tasks still run; "
+            f"to go on without it, use `dray node drain {min(silent)}`"
+        )
+        notes.append(StatusNote(f"{key.project}/{key.service}", message))
+    return not silent
 
 
 def _fail_waiting_slots(

@@ -314,7 +314,7 @@ def _plan_long_running_service(
         no_way_back=blocker,
         awaits=awaits,
         traffic=traffic,
-        confirm=partial(confirm_reports, context, key, target_revision(record, stored)),
+        confirm=partial(confirm_reports, context, key, target_revision(record, stored), plan.notes),
         begins_by_degrees=traffic is not None
         and _needs_canary(context, record, stored)
         and _are_old_revisions_stored(context, key, views),
