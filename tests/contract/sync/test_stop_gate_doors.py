@@ -66,6 +66,12 @@ def lack_image(snapshot, observed):
     return snapshot, replace(observed, image_checks={})
 
 
+def lack_port(snapshot, observed):
+    """Let another program hold a port; waiting cannot help, so the update is rolled back."""
+    refusal = ImageCheck("cannot publish: port 80 is in use", is_final=True)
+    return snapshot, replace(observed, image_checks=dict.fromkeys(observed.image_checks, refusal))
+
+
 def lack_node(snapshot, observed):
     """Let the node take no new task."""
     node = replace(snapshot.nodes[node_id(1)], availability=Availability.PAUSE)
@@ -86,6 +92,7 @@ def break_replicas(snapshot, observed):
 STOP = "shop/web.1 stops on n1: new revision"
 CONDITIONS = (
     (lack_image, "n1 is pulling the image", []),
+    (lack_port, "", []),
     (lack_node, "n1", []),
     (lack_replica, "web.2 must serve first", []),
     (break_replicas, "", [STOP]),
