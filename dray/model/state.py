@@ -45,6 +45,8 @@ class TaskAssignment:
             (epoch, task id) wins.
         stop: Whether the task must stop; it stays listed until its exit is reported.
         gpu_ids: GPUs that placement has chosen for it on its node, by the driver's ids.
+        needs_successor: The stop relies on another task of the slot, which served when it was
+            ordered. A node that has reason to doubt that asks again; see `AttemptReport`.
     """
 
     task_id: TaskId
@@ -53,6 +55,7 @@ class TaskAssignment:
     epoch: Epoch
     stop: bool = False
     gpu_ids: tuple[str, ...] = ()
+    needs_successor: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -158,6 +158,7 @@ class AttemptReport:
         short_runs_s: Durations of its last consecutive short runs, oldest first
             (`dray.cluster.crash_loops`). Empty: the last run was healthy, or the node is older.
         interruption: Why dray or a reboot ended its last container; empty: it ended by itself.
+        awaits_successor: Its node has not begun an ordered stop, because the successor may be lost.
     """
 
     task_id: TaskId
@@ -177,6 +178,7 @@ class AttemptReport:
     restarts_total: int = 0
     short_runs_s: tuple[float, ...] = ()
     interruption: str = ""
+    awaits_successor: bool = False
 
     @property
     def is_asleep(self) -> bool:

@@ -48,7 +48,7 @@ from dray.node.agent.core.published_endpoints import (
     is_restarting_soon,
     list_zone_preferences,
 )
-from dray.node.agent.core.stop_gate import Stop
+from dray.node.agent.core.stop_gate import Stop, may_have_lost_successor
 from dray.node.agent.core.task import (
     ContainerExited,
     DesiredStateChanged,
@@ -323,8 +323,10 @@ class Agent:
             state = TaskState(task.task_id, task.slot, since_unix_s=self._clock.unix_s())
             self.tasks.add(replace(state, service_revision=task.service_revision))
             self._start_runner(task.task_id)
+        awaiting = frozenset(key for key in change.to_stop if self._awaits_successor(key))
+        self.tasks.set_awaiting_successor(awaiting)
         for task_id in change.to_stop:
-            if task_id in self.tasks.states:
+            if task_id in self.tasks.states and task_id not in awaiting:
                 self.tasks.apply_event(task_id, DesiredStateChanged(False))
         for task_id in (*change.to_stop, *change.to_forget):
             self._wake_runner(task_id)
@@ -336,6 +338,14 @@ class Agent:
                 self.tasks.apply_event(task_id, ImageSourceChanged())
                 self._wake_runner(task_id)
         self.tasks.changed.notify()
+
+    def _awaits_successor(self, task_id: TaskId) -> bool:
+        """Return whether a running task's stop waits until the leader confirms it."""
+        task = self.assigned.tasks.get(task_id) if self.assigned else None
+        state = self.tasks.states.get(task_id)
+        if task is None or state is None or state.state is not AttemptState.RUNNING:
+            return False
+        return may_have_lost_successor(task, self._parts.discovery.view())
 
     def _list_departed(
         self, assigned: AssignedTasks, to_stop: Iterable[TaskId]

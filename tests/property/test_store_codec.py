@@ -59,7 +59,8 @@ TASKS = st.builds(
     EPOCHS | st.just(Epoch(1, 7)),
     st.booleans(),
     st.just(()) | st.lists(PARTS, max_size=3).map(tuple),
-)
+    st.booleans(),
+).map(lambda task: dataclasses.replace(task, stop=task.stop or task.needs_successor))
 
 
 @st.composite

@@ -602,6 +602,7 @@ class AttemptReport(_message.Message):
     RESTARTS_TOTAL_FIELD_NUMBER: _builtins.int
     SHORT_RUNS_S_FIELD_NUMBER: _builtins.int
     INTERRUPTION_FIELD_NUMBER: _builtins.int
+    AWAITS_SUCCESSOR_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task. Refused when absent."""
     attempt: _builtins.int
@@ -640,6 +641,8 @@ class AttemptReport(_message.Message):
     """Why its last container was ended by dray or a reboot. Such a task restarts at once, so no
     report may show that end. Empty: it ended by itself, or that is unknown.
     """
+    awaits_successor: _builtins.bool
+    """Whether its node has not begun an ordered stop, because the successor may be lost."""
     @_builtins.property
     def short_runs_s(self) -> _containers.RepeatedScalarFieldContainer[_builtins.float]:
         """How many seconds its last containers ran that ended early one after another, oldest first; at
@@ -666,10 +669,11 @@ class AttemptReport(_message.Message):
         restarts_total: _builtins.int = ...,
         short_runs_s: _abc.Iterable[_builtins.float] | None = ...,
         interruption: _builtins.str = ...,
+        awaits_successor: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "next_attempt_unix_s", b"next_attempt_unix_s", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "next_attempt_unix_s", b"next_attempt_unix_s", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -763,12 +767,17 @@ class TaskAssignment(_message.Message):
     EPOCH_FIELD_NUMBER: _builtins.int
     STOP_FIELD_NUMBER: _builtins.int
     GPU_IDS_FIELD_NUMBER: _builtins.int
+    NEEDS_SUCCESSOR_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task."""
     service_revision: _builtins.int
     """Which revision of the service."""
     stop: _builtins.bool
     """Whether the task is to end; it stays listed until its end was reported."""
+    needs_successor: _builtins.bool
+    """Whether the stop relies on another task of the slot. The leader clears it once that task
+    serves after the node has reported `awaits_successor`.
+    """
     @_builtins.property
     def slot(self) -> Global___SlotKey:
         """Its slot."""
@@ -794,10 +803,11 @@ class TaskAssignment(_message.Message):
         epoch: Global___Epoch | None = ...,
         stop: _builtins.bool = ...,
         gpu_ids: _abc.Iterable[_builtins.str] | None = ...,
+        needs_successor: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "slot", b"slot"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "gpu_ids", b"gpu_ids", "service_revision", b"service_revision", "slot", b"slot", "stop", b"stop", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "gpu_ids", b"gpu_ids", "needs_successor", b"needs_successor", "service_revision", b"service_revision", "slot", b"slot", "stop", b"stop", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

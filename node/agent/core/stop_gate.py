@@ -3,8 +3,9 @@
 It is the node's counterpart of the scheduler's stop gate. The reason becomes that of the task's
 attempt, which the leader turns into an event and shows in `dray ps -a` and `dray explain`.
 
-Only a failed health check can be refused: the container still runs, and may recover. The guard of
-singletons and the fence of volumes kill without the daemon, which names their reasons afterwards.
+Two stops can wait: one for a failed health check, since the container may recover, and an ordered
+one whose successor may have been lost since. The guard of singletons and the fence of volumes kill
+without the daemon, which names their reasons afterwards.
 """
 
 from __future__ import annotations
@@ -14,9 +15,18 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.model import RestartCondition, RestartPolicy, UnhealthyAction
+from dray.model import (
+    FactView,
+    MemberState,
+    RestartCondition,
+    RestartPolicy,
+    TaskAssignment,
+    UnhealthyAction,
+)
+from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint
 
 __all__ = [
+    "AWAITS_SUCCESSOR_REASON",
     "REASON_BY_CAUSE",
     "Keep",
     "RestartRules",
@@ -24,9 +34,13 @@ __all__ = [
     "StopCause",
     "decide_stop",
     "decide_unhealthy_stop",
+    "may_have_lost_successor",
     "parse_check_failure",
 ]
 
+AWAITS_SUCCESSOR_REASON: Final = (
+    "it keeps running until a successor serves; to stop it now, use `dray stop`"
+)
 _KEPT_PREFIX: Final = "; it keeps running"
 _CHECK_FAILURE_LENGTH_MAX: Final = 300  # characters; leaves room in a reason for why it is kept
 _NAMED_SLOTS_MAX: Final = 3
@@ -112,6 +126,26 @@ def decide_stop(cause: StopCause, reason: str = "") -> Stop:
     """Decide a stop that nothing may delay; `reason` replaces the general one of its cause."""
     assert cause is not StopCause.UNHEALTHY, "see `decide_unhealthy_stop`"
     return Stop(cause, reason or REASON_BY_CAUSE[cause])
+
+
+def may_have_lost_successor(task: TaskAssignment, view: FactView) -> bool:
+    """Return whether the leader must confirm a stop that relies on a successor.
+
+    The order is old if this node was stalled or cut off. While every node is alive, a missing
+    endpoint only means that gossip is slower than the leader.
+    """
+    return (
+        task.needs_successor
+        and not any(
+            other.endpoint.slot == task.slot
+            and other.endpoint.task_id != task.task_id
+            and classify_endpoint(other)[0] is EndpointStatus.READY
+            for other in view.endpoints(task.slot.service_key)
+        )
+        and any(
+            member.state not in (MemberState.ALIVE, MemberState.LEFT) for member in view.members()
+        )
+    )
 
 
 def decide_unhealthy_stop(

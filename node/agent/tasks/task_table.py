@@ -31,6 +31,7 @@ from dray.model import (
 )
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
+from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON
 from dray.node.agent.core.task import (
     REASON_LENGTH_MAX,
     ClockReading,
@@ -126,6 +127,7 @@ class TaskTable:
         """By container id; set by `set_report_overrides`."""
         self.paused_container_ids: frozenset[str] = frozenset()
         """The ids of containers that a user has paused; set by `set_paused`."""
+        self._awaiting_successor: frozenset[TaskId] = frozenset()
         self._reports: dict[TaskId, AttemptReport] = {}
         self._persisted_version = -1
         self._write_lock = asyncio.Lock()
@@ -209,6 +211,12 @@ class TaskTable:
             self.paused_container_ids = (self.paused_container_ids ^ {container_id}) & known
             self._update_reports()
             self.changed.notify()
+
+    def set_awaiting_successor(self, task_ids: frozenset[TaskId]) -> None:
+        """Replace the tasks whose ordered stop has not begun. It is reported but never stored."""
+        if task_ids != self._awaiting_successor:
+            self._awaiting_successor = task_ids
+            self._update_reports()
 
     def set_report_overrides(self, corrections: Mapping[str, ReportOverride]) -> None:
         """Replace the corrections of reports, by container id. They are never stored."""
@@ -346,6 +354,10 @@ class TaskTable:
             task_id: self._build_report(task_id, entry)
             for task_id, entry in self._persisted_tasks.items()
         }
+        for task_id in self._awaiting_successor & self._reports.keys():
+            report = self._reports[task_id]
+            reason = report.reason or AWAITS_SUCCESSOR_REASON
+            self._reports[task_id] = replace(report, reason=reason, awaits_successor=True)
         self.reports_changed.notify()
 
     def _build_report(self, task_id: TaskId, entry: _EncodedTask) -> AttemptReport:

@@ -118,6 +118,7 @@ class StopTask:
         reason: The reason.
         next_move: For a singleton, the move that later plans complete. It is never carried out;
             it shows whether the successor would have a node.
+        needs_successor: As with `TaskAssignment`. A later stop without it confirms the order.
     """
 
     slot: SlotKey
@@ -125,6 +126,7 @@ class StopTask:
     node_id: NodeId
     reason: ActionReason
     next_move: MoveTask | None = field(default=None, compare=False)
+    needs_successor: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

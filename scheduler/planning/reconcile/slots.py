@@ -7,6 +7,8 @@
   is kept until the next one runs. Tasks leave a node that is drained, isolated, no longer eligible
   or without a Docker Engine start-first whatever the service says, unless two tasks would write the
   same data; a singleton never has a second task.
+- A stop that relies on a successor may reach its node late. If the node doubts the successor, the
+  task keeps running until the stop is confirmed: when a task of the slot serves.
 - A task on a node that is down or was removed is not waited for. Unless it has data, it stays
   assigned until its replacement serves: if the node returns first, it is kept and the replacement
   is stopped. A singleton is waited for until its last lease has expired; then it is replaced,
@@ -167,9 +169,7 @@ def plan_slot(
     """
     leaving = [item for item in items if item.task.stop or _is_exited_old_task(context, slot, item)]
     live = [item for item in items if item not in leaving]
-    ends = stop_or_forget_tasks(
-        context, leaving, ActionReason.ENDED, is_singleton=slot.is_singleton
-    )
+    ends = [end for item in leaving for end in _finish_stop(context, slot, item, live)]
     if not live:
         return ends, _create_task_if_allowed(context, slot, leaving)
     live.sort(key=lambda item: _task_retention_rank(context, slot, item), reverse=True)  # stable
@@ -180,7 +180,13 @@ def plan_slot(
             is_beaten = context.is_task_serving(keep) and not context.is_task_serving(item)
             spare = ActionReason.NOT_NEEDED if is_beaten else ActionReason.DUPLICATE
             reason = _reason_to_move(context, slot, item) or spare
-            ends += stop_or_forget_tasks(context, [item], reason, is_singleton=slot.is_singleton)
+            ends += stop_or_forget_tasks(
+                context,
+                [item],
+                reason,
+                is_singleton=slot.is_singleton,
+                needs_successor=slot.may_run_two_tasks and keep.node_id != item.node_id,
+            )
     if not slot.may_create_task:
         return ends, []
     if slot.is_singleton:
@@ -205,20 +211,40 @@ def stop_or_forget_tasks(
     reason: ActionReason,
     *,
     is_singleton: bool = False,
+    needs_successor: bool = False,
 ) -> list[Action]:
     """Return the actions that remove tasks.
 
     Tasks that have exited or are lost with their node are forgotten; the others are told to stop
-    once.
+    once, and again if their node awaits a successor.
     """
     ends: list[Action] = []
     for item in items:
         task = item.task
         if context.has_exited_or_is_lost(item, is_singleton=is_singleton):
             ends.append(ForgetTask(task.slot, task.task_id, item.node_id, reason))
-        elif not task.stop:
-            ends.append(StopTask(task.slot, task.task_id, item.node_id, reason))
+        elif not task.stop or _awaits_successor(context, item):
+            stop = StopTask(task.slot, task.task_id, item.node_id, reason)
+            ends.append(replace(stop, needs_successor=needs_successor))
     return ends
+
+
+def _awaits_successor(context: PlanningContext, item: AssignedTask) -> bool:
+    attempt = context.latest_attempt(item)
+    return item.task.needs_successor and attempt is not None and attempt.awaits_successor
+
+
+def _finish_stop(
+    context: PlanningContext, slot: DesiredSlot, item: AssignedTask, live: list[AssignedTask]
+) -> list[Action]:
+    """Return the next action for a task that has exited or was told to stop."""
+    reason = ActionReason.ENDED
+    if _awaits_successor(context, item):
+        is_broken = context.observed.is_task_broken(item.task.task_id)
+        if live and not is_broken and not any(map(context.is_task_serving, live)):
+            return []
+        reason = _reason_to_move(context, slot, item) or ActionReason.NOT_NEEDED
+    return stop_or_forget_tasks(context, [item], reason, is_singleton=slot.is_singleton)
 
 
 def must_leave_node(context: PlanningContext, item: AssignedTask) -> bool:

@@ -62,6 +62,7 @@ class StopTaskEdit:
 
     node_id: NodeId
     task_id: TaskId
+    needs_successor: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,9 +137,8 @@ def build_steps(
     for action in (*gate.evictions, *gate.actions):
         match action:
             case StopTask():
-                steps.append(
-                    AssignmentStep(action, (StopTaskEdit(action.node_id, action.task_id),))
-                )
+                edit = StopTaskEdit(action.node_id, action.task_id, action.needs_successor)
+                steps.append(AssignmentStep(action, (edit,)))
             case ForgetTask():
                 steps.append(
                     AssignmentStep(action, (RemoveTaskEdit(action.node_id, action.task_id),))

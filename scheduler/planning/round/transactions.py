@@ -315,9 +315,9 @@ def _apply_edit(edit: AssignmentEdit, tasks: dict[TaskId, TaskAssignment]) -> No
         case AddTaskEdit(_, task):
             assert task.task_id not in tasks, f"task {task.task_id} is added twice"
             tasks[task.task_id] = task
-        case StopTaskEdit(_, task_id):
+        case StopTaskEdit(_, task_id, needs_successor):
             if task_id in tasks:
-                tasks[task_id] = replace(tasks[task_id], stop=True)
+                tasks[task_id] = replace(tasks[task_id], stop=True, needs_successor=needs_successor)
         case RemoveTaskEdit(_, task_id):
             tasks.pop(task_id, None)
         case _:

@@ -18,6 +18,8 @@ Form 2, used when some of the tasks have devices, is followed by
     u16 tasks
         u32 number of the task, from 0 · u8 devices · u16 length · id of a device       for each
 
+`stop` is 2 for a stop that needs a successor, which earlier releases read as a plain stop.
+
 Ids are in their text form (26 bytes of ASCII): ten bytes more than their bits, and no conversion.
 What tasks run is not included: it is stored once, by service revision. The assignment's mod
 revision is that of the key.
@@ -50,6 +52,7 @@ __all__ = ["TASKS_PER_SERVICE_MAX", "DamagedValue", "pack_assignment", "unpack_a
 TASKS_PER_SERVICE_MAX: Final = 65_535  # tasks of one service on one node; a node has 508 addresses
 _FORMAT_V1: Final = 1
 _FORMAT_WITH_DEVICES: Final = 2
+_STOP_NEEDS_SUCCESSOR: Final = 2
 _KNOWN_FORMAT_BYTES: Final = (bytes([_FORMAT_V1]), bytes([_FORMAT_WITH_DEVICES]))
 _ASSIGNMENT_HEADER: Final = struct.Struct(f"<B{ID_LENGTH}s{ID_LENGTH}sIQH")
 _LENGTH_PREFIX: Final = struct.Struct("<H")
@@ -58,7 +61,7 @@ _TASK_VARIANT_STRUCT: Final = struct.Struct("<QIQB")
 _DEVICE_LIST_HEADER: Final = struct.Struct("<IB")
 _CONCATENATED_IDS_PATTERN = re.compile(r"(?:[a-z2-7]{25}[aeimquy4])*", re.ASCII)
 
-_TaskVariant = tuple[ServiceRevision, Epoch, bool]
+_TaskVariant = tuple[ServiceRevision, Epoch, int]
 
 
 class DamagedValue(DrayError):
@@ -149,7 +152,14 @@ def _pack_service(key: ServiceKey, tasks: list[TaskAssignment]) -> bytes:
     assert count <= TASKS_PER_SERVICE_MAX, f"{count} tasks of {key}"
     variants: dict[_TaskVariant, int] = {}
     columns = [
-        variants.setdefault((task.service_revision, task.epoch, task.stop), len(variants))
+        variants.setdefault(
+            (
+                task.service_revision,
+                task.epoch,
+                _STOP_NEEDS_SUCCESSOR if task.needs_successor else task.stop,
+            ),
+            len(variants),
+        )
         for task in tasks
     ]
     project, service = key.project.encode(), key.service.encode()
@@ -180,9 +190,11 @@ def _unpack_service(data: bytes, offset: int) -> tuple[int, list[TaskAssignment]
     variants = []
     for _ in range(n_variants):
         revision, generation, create_revision, stop = _TASK_VARIANT_STRUCT.unpack_from(data, offset)
-        variants.append(
-            (ServiceRevision(revision), _intern_epoch(generation, create_revision), stop != 0)
+        epoch, needs_successor = (
+            _intern_epoch(generation, create_revision),
+            stop == _STOP_NEEDS_SUCCESSOR,
         )
+        variants.append((ServiceRevision(revision), epoch, stop != 0, (), needs_successor))
         offset += _TASK_VARIANT_STRUCT.size
     slots = struct.unpack_from(f"<{count}I", data, offset)
     offset += 4 * count

@@ -52,15 +52,17 @@ class Cluster(Leader):
         super().__init__(nodes, ROOM, project or ProjectSpec("shop"))
         self.now_s, self.health, self.checks = 1_000.0, Health.HEALTHY, {}
         self.broken, self.unreported, self.is_stalled = set(), set(), False
+        self.is_doubting = False
         self.ask(a_record(spec))
         self.run()
         self.first = {task.slot.slot: task.task_id for task in self.tasks()}
 
     def report(self, task):
         """Return what a task's node says of it."""
-        state = AttemptState.STOPPED if task.stop else AttemptState.RUNNING
+        awaits = self.is_doubting and task.needs_successor
+        state = AttemptState.STOPPED if task.stop and not awaits else AttemptState.RUNNING
         health = Health.UNHEALTHY if task.task_id in self.broken else self.health
-        return AttemptReport(task.task_id, 1, state, health)
+        return AttemptReport(task.task_id, 1, state, health, awaits_successor=awaits)
 
     def run(self, rounds=ROUNDS):
         """Plan and store some rounds at one time; return the last."""
@@ -204,6 +206,27 @@ def test_a_users_stop_waits_for_nothing():
     assert cluster.kept() == []
 
 
+@pytest.mark.parametrize("end", ["a successor serves", "the task breaks", "the user stops it"])
+def test_a_doubted_stop_is_confirmed_only_when_nothing_is_lost(end):
+    """The successor fails after the stop was ordered, and before the node has begun it."""
+    cluster = Cluster(a_service())
+    cluster.is_doubting = True
+    cluster.drain()
+    cluster.run(2)
+    assert cluster.kept() == []
+    cluster.unreported = {task.task_id for task in cluster.tasks() if not task.stop}
+    cluster.run()
+    assert [task.task_id for task in cluster.tasks() if task.needs_successor] == [cluster.first[1]]
+    if end == "a successor serves":
+        cluster.unreported = set()
+    elif end == "the task breaks":
+        cluster.broken = {cluster.first[1]}
+    else:
+        cluster.update(a_service(replicas=0))
+    cluster.run()
+    assert cluster.first[1] not in {task.task_id for task in cluster.tasks()}
+
+
 def test_broken_tasks_wait_only_for_the_image():
     """An unhealthy database may still work; the budget never blocks a repair."""
     cluster = Cluster(a_service(replicas=2, dray=BUDGET))
@@ -230,6 +253,8 @@ def test_monitoring_ends_only_when_the_node_responds(replicas):
             cluster.now_s += 10
         assert cluster.snapshot.rollouts[a_key()].state is state
         assert cluster.kept() == ([2] if is_stalled and replicas == 2 else [])
+        notes = [note.message for note in cluster.run().plan.notes]
+        assert any("use `dray node drain n" in note for note in notes) is is_stalled
 
 
 def test_an_update_waits_while_another_replica_is_away():

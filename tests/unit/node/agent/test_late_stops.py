@@ -1,0 +1,61 @@
+"""A stop that relies on a successor does not begin if that successor may have been lost."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from dray.model import AttemptState, Endpoint, EndpointView, MemberState
+from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON, may_have_lost_successor
+from dray.node.agent.null_adapters import EmptyView
+from tests.node_agent import EPOCH, NODE, a_task, task_id
+from tests.node_machine import Machine
+
+ORDER = replace(a_task(stop=True), needs_successor=True)
+ALIVE, SUSPECT, DEAD = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD
+
+
+@pytest.mark.parametrize(
+    ("successor", "other_node", "is_doubted"),
+    [
+        (ALIVE, DEAD, False),
+        (SUSPECT, ALIVE, True),
+        (DEAD, ALIVE, True),
+        (None, DEAD, True),
+        (None, ALIVE, False),
+        (None, MemberState.LEFT, False),
+    ],
+)
+def test_a_successor_is_doubted_only_while_a_node_is_away(successor, other_node, is_doubted):
+    """Neither the task itself nor another replica counts as its successor."""
+    tasks = [(ORDER.slot, 1, ALIVE), (a_task(2).slot, 2, ALIVE), (ORDER.slot, 3, successor)]
+    view = SimpleNamespace(
+        members=lambda: [SimpleNamespace(state=s) for s in (successor, other_node) if s],
+        endpoints=lambda _: [
+            EndpointView(Endpoint(slot, task_id(number), EPOCH), NODE, state)
+            for slot, number, state in tasks
+            if state
+        ],
+    )
+    assert may_have_lost_successor(ORDER, view) is is_doubted
+    assert not may_have_lost_successor(a_task(stop=True), view)
+
+
+async def test_a_doubted_stop_begins_when_the_leader_confirms_it(tmp_path, monkeypatch):
+    """Until then the container runs, and its report says why."""
+    rig = await asyncio.to_thread(Machine, tmp_path / "node")
+    async with rig.daemon() as agent:
+        await rig.assign(a_task())
+        await rig.reached(AttemptState.RUNNING)
+        monkeypatch.setattr(EmptyView, "members", lambda _: [SimpleNamespace(state=DEAD)])
+        await rig.assign(ORDER)
+        await agent.tasks.flush()
+        report = agent.tasks.reports[task_id(1)]
+        assert (report.state, report.awaits_successor) == (AttemptState.RUNNING, True)
+        assert report.reason == AWAITS_SUCCESSOR_REASON
+        await rig.assign(a_task(stop=True))
+        await rig.reached(AttemptState.STOPPED)
+        assert not agent.tasks.reports[task_id(1)].awaits_successor
