@@ -759,6 +759,7 @@ def _make_agent(
         wait_for_dns=None if dns is None else dns.wait_for_handover,
         fence=fence or NullFence(),
         prepare_volumes=prepare_volumes,
+        has_stalled=base.faults.has_stalled,
     )
     retention = LogRetention(settings.log_retention_s, settings.log_archive_size)
     return Agent(

@@ -160,6 +160,7 @@ class AgentDependencies:
     fence: VolumeFence = field(default_factory=NullFence)
     prepare_volumes: VolumePreparer | None = None
     """None: the node has no storage pool."""
+    has_stalled: Callable[[], bool] = bool
 
 
 class Agent:
@@ -345,7 +346,8 @@ class Agent:
         state = self.tasks.states.get(task_id)
         if task is None or state is None or state.state is not AttemptState.RUNNING:
             return False
-        return may_have_lost_successor(task, self._parts.discovery.view())
+        view, has_stalled = self._parts.discovery.view(), self._parts.has_stalled()
+        return may_have_lost_successor(task, view, has_stalled=has_stalled)
 
     def _list_departed(
         self, assigned: AssignedTasks, to_stop: Iterable[TaskId]

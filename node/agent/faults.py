@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable
 from typing import Final
 
@@ -24,6 +25,14 @@ class FaultRegistry:
         self._log = log
         self._faults_by_component: dict[str, dict[FaultKind, Fault]] = {}
         self.changed = ChangeSignal()
+        self.late_at_s = math.inf
+        """The monotonic time after which the next check of the event loop will find it late."""
+
+    def has_stalled(self) -> bool:
+        """Return whether the daemon was late recently, even if no check has run since."""
+        return self._clock.monotonic_s() > self.late_at_s or any(
+            fault.kind is FaultKind.DAEMON_LATE for fault in self.list_faults()
+        )
 
     def list_faults(self) -> tuple[Fault, ...]:
         """Return all faults, at most one of each kind, sorted by kind. Any thread may call it."""

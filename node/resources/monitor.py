@@ -305,6 +305,7 @@ class HostMonitor:
         clear_at_s = 0.0
         while True:
             before_s = self._clock.monotonic_s()
+            self._faults.late_at_s = before_s + LAG_CHECK_INTERVAL_S + LAG_THRESHOLD_S
             await self._clock.sleep(LAG_CHECK_INTERVAL_S)
             now_s = self._clock.monotonic_s()
             late_s = now_s - before_s - LAG_CHECK_INTERVAL_S

@@ -128,24 +128,23 @@ def decide_stop(cause: StopCause, reason: str = "") -> Stop:
     return Stop(cause, reason or REASON_BY_CAUSE[cause])
 
 
-def may_have_lost_successor(task: TaskAssignment, view: FactView) -> bool:
+def may_have_lost_successor(task: TaskAssignment, view: FactView, *, has_stalled: bool) -> bool:
     """Return whether the leader must confirm a stop that relies on a successor.
 
-    The order is old if this node was stalled or cut off. While every node is alive, a missing
-    endpoint only means that gossip is slower than the leader.
+    The order is old if this node was cut off or has stalled; after a stall, so is its view. While
+    every node is alive, a missing endpoint only means that gossip is slower than the leader.
     """
-    return (
-        task.needs_successor
-        and not any(
-            other.endpoint.slot == task.slot
-            and other.endpoint.task_id != task.task_id
-            and classify_endpoint(other)[0] is EndpointStatus.READY
-            for other in view.endpoints(task.slot.service_key)
-        )
-        and any(
-            member.state not in (MemberState.ALIVE, MemberState.LEFT) for member in view.members()
-        )
+    if not task.needs_successor:
+        return False
+    sees_successor = any(
+        other.endpoint.slot == task.slot
+        and other.endpoint.task_id != task.task_id
+        and classify_endpoint(other)[0] is EndpointStatus.READY
+        for other in view.endpoints(task.slot.service_key)
     )
+    states = (member.state for member in view.members())
+    is_node_away = (state not in (MemberState.ALIVE, MemberState.LEFT) for state in states)
+    return has_stalled or (not sees_successor and any(is_node_away))
 
 
 def decide_unhealthy_stop(

@@ -8,8 +8,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.model import AttemptState, Endpoint, EndpointView, MemberState
+from dray.clock import ManualClock
+from dray.daemon.log import get_logger
+from dray.model import AttemptState, Endpoint, EndpointView, FaultKind, MemberState
 from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON, may_have_lost_successor
+from dray.node.agent.faults import FaultRegistry
 from dray.node.agent.null_adapters import EmptyView
 from tests.node_agent import EPOCH, NODE, a_task, task_id
 from tests.node_machine import Machine
@@ -29,7 +32,9 @@ ALIVE, SUSPECT, DEAD = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD
         (None, MemberState.LEFT, False),
     ],
 )
-def test_a_successor_is_doubted_only_while_a_node_is_away(successor, other_node, is_doubted):
+def test_a_successor_is_doubted_after_a_stall_or_while_a_node_is_away(
+    successor, other_node, is_doubted
+):
     """Neither the task itself nor another replica counts as its successor."""
     tasks = [(ORDER.slot, 1, ALIVE), (a_task(2).slot, 2, ALIVE), (ORDER.slot, 3, successor)]
     view = SimpleNamespace(
@@ -40,8 +45,21 @@ def test_a_successor_is_doubted_only_while_a_node_is_away(successor, other_node,
             if state
         ],
     )
-    assert may_have_lost_successor(ORDER, view) is is_doubted
-    assert not may_have_lost_successor(a_task(stop=True), view)
+    assert may_have_lost_successor(ORDER, view, has_stalled=False) is is_doubted
+    assert may_have_lost_successor(ORDER, view, has_stalled=True)
+    assert not may_have_lost_successor(a_task(stop=True), view, has_stalled=True)
+
+
+def test_a_stall_is_known_before_and_after_its_check():
+    """After a stall, an order may be read before any timer runs."""
+    clock = ManualClock()
+    faults = FaultRegistry(clock, get_logger("agent"))
+    assert not faults.has_stalled()
+    faults.late_at_s = clock.monotonic_s() - 1
+    assert faults.has_stalled()
+    faults.late_at_s += 10
+    faults.set_fault_messages("lateness", {FaultKind.DAEMON_LATE: "late"})
+    assert faults.has_stalled()
 
 
 async def test_a_doubted_stop_begins_when_the_leader_confirms_it(tmp_path, monkeypatch):
