@@ -57,6 +57,7 @@ from dray.node.agent.faults import FaultRegistry
 from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
 from dray.node.agent.session import early_renewal
+from dray.node.agent.session.fallback_renewal import renew_overdue_leases
 from dray.node.agent.session.identity_check import query_original_host
 from dray.node.agent.session.image_copy import stream_peer_image
 from dray.node.agent.session.metrics_fetch import fetch_metrics
@@ -510,6 +511,8 @@ class _Node:
         add("gossip", self._run_gossip)
         add("agent", self._agent.run)
         add("session", self._session.run)
+        singletons, clock = self._agent.singletons, self._base.clock
+        add("leases", partial(renew_overdue_leases, self._session, singletons, clock))
         add("clones", self._stop_if_clone)
         add("relays", self._relays.run)
         add("fence", self._fence.run)

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock
-from dray.cluster.node_messages import GRANT_S, GrantReply, GrantRequest
+from dray.cluster.node_messages import GRANT_S, GrantClaim, GrantReply, GrantRequest
 from dray.daemon.log import Logger
 from dray.errors import DrayError, InvalidRequest
 from dray.names import TaskId
@@ -24,10 +24,11 @@ from dray.node.guard.guard import GuardedTask
 from dray.node.guard.process import STOP_GRACE_S
 from dray.node.runtime.core.signals import signal_number
 
-__all__ = ["NullGuard", "SingletonGuard", "SingletonLeaseManager"]
+__all__ = ["OVERDUE_REMAINING_S", "NullGuard", "SingletonGuard", "SingletonLeaseManager"]
 
 RENEW_INTERVAL_S: Final = 1.0
 LAST_RENEWAL_TIMEOUT_S: Final = 1.5
+OVERDUE_REMAINING_S: Final = GRANT_S - 2.5  # a healthy leader renews a lease before this is left
 LEASE_REMAINING_MIN_S: Final = 4.0  # no container is started on a lease that expires sooner
 
 
@@ -210,6 +211,31 @@ class SingletonLeaseManager:
             if task_id in self._leases.claims and self._lease_remaining_s(task_id) <= STOP_GRACE_S:
                 self._signalled_container_ids[task_id] = state.container_id
         self._leases.apply_reply(reply)
+        self._leases_changed.notify()
+
+    # ---- for other managers
+
+    async def wait_for_overdue_claims(self) -> list[GrantClaim]:
+        """Return the claims whose containers still run, once the leader is late to renew one."""
+        while True:
+            number = self._leases_changed.version
+            held = {
+                GrantClaim(task_id, claim.slot, is_held=True): remaining_s
+                for task_id, claim in self._leases.claims.items()
+                if (remaining_s := self._lease_remaining_s(task_id)) > STOP_GRACE_S
+            }
+            wait_s = min(held.values()) - OVERDUE_REMAINING_S if held else None
+            if wait_s is not None and wait_s <= 0:
+                return list(held)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self._leases_changed.wait(number)
+
+    def extend_leases(self, task_ids: Iterable[TaskId], until_s: float) -> None:
+        """Apply any manager's renewal, except to leases that may have passed to another task."""
+        for task_id in task_ids:
+            if self._lease_remaining_s(task_id) > STOP_GRACE_S:
+                self._leases.extend(task_id, until_s)
         self._leases_changed.notify()
 
     # ---- internals

@@ -20,6 +20,7 @@ from dray.errors import DrayError, Unavailable
 from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.singleton_leases import SingletonLeaseTable
+from dray.scheduler.nodes.deputy_leases import list_deputy_leases
 from dray.scheduler.store.interface import Committed, Compare, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
 
@@ -100,21 +101,30 @@ class SingletonLeaseGranter:
             await self._has_requests.wait()
             self._has_requests.clear()
             requests, self._requests = self._requests, {}
-            if has_sole_lease() or await self._confirm_leadership(store, fence):
+            claims = (claim for _, request, _ in requests.values() for claim in request.claims)
+            is_leading, others = await asyncio.gather(
+                self._confirm_leadership(store, fence, has_sole_lease),
+                _read_deputy_leases(store, is_needed=not all(claim.is_held for claim in claims)),
+            )
+            if is_leading:
                 extension_s = _read_extension_s(mirror)
                 for node_id, (link, request, at_s) in requests.items():
-                    reply = self._leases.handle_request(node_id, request, at_s, extension_s)
+                    reply = self._leases.handle_request(node_id, request, at_s, extension_s, others)
                     if any(not grant.wait_s for grant in reply.grants):
                         self._observations.record_lease_granted(node_id, at_s + extension_s)
                     link.put(reply)
             await self._clock.sleep(BATCH_WINDOW_S)
 
-    async def _confirm_leadership(self, store: Store, fence: Compare) -> bool:
+    async def _confirm_leadership(
+        self, store: Store, fence: Compare, has_sole_lease: Callable[[], bool]
+    ) -> bool:
         """Return whether this scheduler certainly led when this was called.
 
         The transaction soon leaves a hung server for the next, and so never hears from servers that
         are all slow. The read waits for those.
         """
+        if has_sole_lease():
+            return True
 
         async def compare_key() -> bool:
             response = await store.commit(Txn((fence,), (), is_safe_to_retry=True))
@@ -130,6 +140,15 @@ class SingletonLeaseGranter:
                 return all((await wait_for_first(compare_key(), read_key())).values())
         except (DrayError, TimeoutError):
             return False
+
+
+async def _read_deputy_leases(store: Store, *, is_needed: bool) -> list[GrantClaim] | None:
+    """Return the leases that other managers have renewed; None: they are unknown."""
+    try:
+        async with asyncio.timeout(LEADER_CHECK_TIMEOUT_S):
+            return await list_deputy_leases(store) if is_needed else None
+    except (DrayError, TimeoutError):
+        return None
 
 
 def _may_have_extended_leases(mirror: StoreCache) -> bool:

@@ -56,6 +56,7 @@ from dray.scheduler.nodes.core.admission import (
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.image_sources import image_sources
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_public_address
+from dray.scheduler.nodes.deputy_leases import renew_as_deputy
 from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
 from dray.scheduler.nodes.image_copies import ImageCopier
 from dray.scheduler.nodes.loop_throttle import LoopThrottle
@@ -306,14 +307,17 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         return node_pb2.CheckIdentityResponse(original_address=original)
 
     async def RenewGrants(self, request: Any, context: Any) -> node_pb2.RenewGrantsResponse:
-        """Renew the singleton leases of a node whose daemon is starting."""
+        """Renew the singleton leases of a node that has no stream yet, or a slow one."""
         try:
             node_id = NodeId(id_text(request.node_id))
             self._check_member(context, node_id)
             if request.cluster_id != id_bytes(self._get_snapshot().cluster.cluster_id):
                 raise PermissionDenied("this scheduler serves another cluster")
             claims = [from_proto(claim, m.GrantClaim, name="claims") for claim in request.claims]
-            reply = await self._current_streams().lease_granter.renew_held(node_id, claims)
+            if self._streams is None and request.accepts_deputy:
+                reply = await renew_as_deputy(self._store, self._get_snapshot(), node_id, claims)
+            else:
+                reply = await self._current_streams().lease_granter.renew_held(node_id, claims)
         except DrayError as error:
             await context.abort(grpc.StatusCode(_grpc_status(error)), str(error))
             raise

@@ -240,10 +240,15 @@ class RenewGrantsRequest(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     NODE_ID_FIELD_NUMBER: _builtins.int
     CLAIMS_FIELD_NUMBER: _builtins.int
+    ACCEPTS_DEPUTY_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """Its cluster."""
     node_id: _builtins.bytes
     """The node."""
+    accepts_deputy: _builtins.bool
+    """Whether a scheduler that does not lead may renew them. The node must ignore a response that
+    arrives after a lease has expired.
+    """
     @_builtins.property
     def claims(self) -> _containers.RepeatedCompositeFieldContainer[Global___GrantClaim]:
         """At most 508. Those that are not held are ignored, and no lease is released."""
@@ -254,10 +259,11 @@ class RenewGrantsRequest(_message.Message):
         cluster_id: _builtins.bytes = ...,
         node_id: _builtins.bytes = ...,
         claims: _abc.Iterable[Global___GrantClaim] | None = ...,
+        accepts_deputy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["claims", b"claims", "cluster_id", b"cluster_id", "node_id", b"node_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_deputy", b"accepts_deputy", "claims", b"claims", "cluster_id", b"cluster_id", "node_id", b"node_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -109,8 +109,8 @@ class NodeServiceServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def RenewGrants(self, request, context):
-        """Renews the leases of running singletons for a daemon that is starting and has no stream yet.
-        Only the leader answers; other schedulers return UNAVAILABLE.
+        """Renews the leases of running singletons for a daemon that is starting, or whose stream is too
+        slow. Without `accepts_deputy` only the leader answers; other schedulers return UNAVAILABLE.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

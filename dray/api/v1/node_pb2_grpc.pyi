@@ -67,8 +67,8 @@ class NodeServiceStub:
     (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
     """
     RenewGrants: _grpc.UnaryUnaryMultiCallable[_node_pb2.RenewGrantsRequest, _node_pb2.RenewGrantsResponse]
-    """Renews the leases of running singletons for a daemon that is starting and has no stream yet.
-    Only the leader answers; other schedulers return UNAVAILABLE.
+    """Renews the leases of running singletons for a daemon that is starting, or whose stream is too
+    slow. Without `accepts_deputy` only the leader answers; other schedulers return UNAVAILABLE.
     """
     CopyImage: _grpc.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]
     """Returns the image of one of the node's tasks from another node, when its registry does not
@@ -100,8 +100,8 @@ class NodeServiceAsyncStub(NodeServiceStub):
     (wire_minor 8). Only the leader answers; other schedulers return UNAVAILABLE.
     """
     RenewGrants: _aio.UnaryUnaryMultiCallable[_node_pb2.RenewGrantsRequest, _node_pb2.RenewGrantsResponse]  # type: ignore[assignment]
-    """Renews the leases of running singletons for a daemon that is starting and has no stream yet.
-    Only the leader answers; other schedulers return UNAVAILABLE.
+    """Renews the leases of running singletons for a daemon that is starting, or whose stream is too
+    slow. Without `accepts_deputy` only the leader answers; other schedulers return UNAVAILABLE.
     """
     CopyImage: _aio.UnaryStreamMultiCallable[_node_pb2.CopyImageRequest, _node_pb2.CopyImageResponse]  # type: ignore[assignment]
     """Returns the image of one of the node's tasks from another node, when its registry does not
@@ -160,8 +160,8 @@ class NodeServiceServicer(metaclass=_abc_1.ABCMeta):
         request: _node_pb2.RenewGrantsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_node_pb2.RenewGrantsResponse, _abc.Awaitable[_node_pb2.RenewGrantsResponse]]:
-        """Renews the leases of running singletons for a daemon that is starting and has no stream yet.
-        Only the leader answers; other schedulers return UNAVAILABLE.
+        """Renews the leases of running singletons for a daemon that is starting, or whose stream is too
+        slow. Without `accepts_deputy` only the leader answers; other schedulers return UNAVAILABLE.
         """
 
     @_abc_1.abstractmethod

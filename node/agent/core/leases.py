@@ -70,6 +70,11 @@ class LeaseTable:
         )
         return GrantRequest(self._sequence, is_complete, claims)
 
+    def extend(self, task_id: TaskId, until_s: float) -> None:
+        """Extend a task's lease; it is never shortened."""
+        claim = self._claims[task_id]
+        self._claims[task_id] = replace(claim, expires_at_s=max(claim.expires_at_s, until_s))
+
     def apply_reply(self, reply: GrantReply) -> None:
         """Apply the leader's reply; a reply to an unknown request changes nothing."""
         sent_at_s = self._sent_at_s_by_sequence.pop(reply.sequence, None)

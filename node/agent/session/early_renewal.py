@@ -27,7 +27,13 @@ from dray.node.guard.process import DEADLINES_FILE_NAME, STOP_GRACE_S
 from dray.node.settings import NodeSettings
 from dray.tls import Tls, client_channel
 
-__all__ = ["get_directory", "renew_before_start", "renew_stored_leases", "save_contacts"]
+__all__ = [
+    "ask_schedulers",
+    "get_directory",
+    "renew_before_start",
+    "renew_stored_leases",
+    "save_contacts",
+]
 
 CONTACTS_FILE_NAME: Final = "schedulers.json"
 RENEWAL_TIMEOUT_S: Final = 3.0  # longer than the leader takes to confirm that it leads
@@ -84,7 +90,7 @@ async def renew_stored_leases(settings: NodeSettings) -> None:
         tls = None if files is None else await asyncio.to_thread(files.read)
         addresses = [parse_host_port(address) for address in contacts["schedulers"]]
         request = _build_request(contacts, tasks)
-        response = await _ask_leader(addresses, request, tls, insecure=settings.insecure)
+        response = await ask_schedulers(addresses, request, tls, insecure=settings.insecure)
         granted = {id_text(task_id) for task_id in response.task_ids}
         for task in tasks:
             if task["task_id"] in granted and task["until_s"] - _boottime_s() > REMAINING_MIN_S:
@@ -104,20 +110,21 @@ def _build_request(contacts: Any, tasks: Iterable[Any]) -> node_pb2.RenewGrantsR
     return request
 
 
-async def _ask_leader(
+async def ask_schedulers(
     addresses: Iterable[HostPort],
     request: node_pb2.RenewGrantsRequest,
     tls: Tls | None,
     *,
     insecure: bool,
+    timeout_s: float = RENEWAL_TIMEOUT_S,
 ) -> node_pb2.RenewGrantsResponse:
-    """Ask all schedulers at once; return the leader's response, or an empty one."""
+    """Ask all schedulers at once; return the first response, or an empty one."""
 
     async def ask(address: HostPort) -> node_pb2.RenewGrantsResponse:
         channel = client_channel(address, tls, insecure=insecure, has_own_connection=True)
         try:
             stub = node_pb2_grpc.NodeServiceStub(channel)
-            return await stub.RenewGrants(request, timeout=RENEWAL_TIMEOUT_S)
+            return await stub.RenewGrants(request, timeout=timeout_s)
         finally:
             await channel.close(0.0)
 

@@ -180,7 +180,7 @@ class Session:
             identity: The node's identity.
             config: The configuration saved in an earlier run of the daemon; None: it never joined.
         """
-        self._settings = settings
+        self.settings = settings
         self._parts = parts
         self._agent = parts.agent
         self.identity = identity
@@ -247,13 +247,13 @@ class Session:
     def list_scheduler_addresses(self) -> tuple[HostPort, ...]:
         """Return the schedulers of the command line, then those that a leader named."""
         known = self.config.schedulers if self.config is not None else ()
-        return tuple(dict.fromkeys((*self._settings.schedulers, *known)))[:SCHEDULER_ADDRESSES_MAX]
+        return tuple(dict.fromkeys((*self.settings.schedulers, *known)))[:SCHEDULER_ADDRESSES_MAX]
 
     async def _find_successor_scheduler(self) -> HostPort | None:
         """Return the scheduler that has superseded this host's own; None: there is none."""
-        if self._settings.etcd_data_dir is None:
+        if self.settings.etcd_data_dir is None:
             return None
-        marker = await asyncio.to_thread(read_stale_etcd_marker, self._settings.etcd_data_dir)
+        marker = await asyncio.to_thread(read_stale_etcd_marker, self.settings.etcd_data_dir)
         return None if marker is None else marker.new_cluster_scheduler
 
     def _is_unresponsive(self, address: HostPort) -> bool:
@@ -261,9 +261,9 @@ class Session:
 
     async def _connect(self, address: HostPort) -> _Disconnect:
         """Connect to one scheduler until its stream ends."""
-        certificate = self._settings.certificate
+        certificate = self.settings.certificate
         tls = None if certificate is None else await certificate.read_async()
-        channel = client_channel(address, tls, insecure=self._settings.insecure)
+        channel = client_channel(address, tls, insecure=self.settings.insecure)
         try:
             return await self._handshake(address, channel)
         except grpc.aio.AioRpcError as error:
@@ -388,7 +388,7 @@ class Session:
         needed: `dray join` requests a certificate for the new id. Otherwise an operator must empty
         the data directory, since the node would rejoin by itself.
         """
-        certificate = self._settings.certificate
+        certificate = self.settings.certificate
         if self._has_reset_node_id or certificate is None:
             return
         if (await certificate.read_async()).server_name:
@@ -485,9 +485,9 @@ class Session:
 
     async def _query_current_leader(self, address: HostPort) -> HostPort | None:
         """Report this node's probes of the leader to a scheduler; return the leader it names."""
-        certificate = self._settings.certificate
+        certificate = self.settings.certificate
         tls = None if certificate is None else await certificate.read_async()
-        channel = client_channel(address, tls, insecure=self._settings.insecure)
+        channel = client_channel(address, tls, insecure=self.settings.insecure)
         try:
             call = node_pb2_grpc.NodeServiceStub(channel).Session()
             cluster_id = self.identity.cluster_id

@@ -399,6 +399,7 @@ class Election:
             candidate.version,
             self._clock.unix_s(),
             lease,
+            checks_deputy_leases=True,
         )
         compares = (
             Compare(LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(0)),

@@ -9,6 +9,7 @@ The rules within one leader term:
    task can have one; any other task waits for `SINGLETON_FAILOVER_WAIT_S` after the election.
 3. During an upgrade, leases are extended, so that singletons outlast a failed restart of a daemon.
    The store records that first, and the next leader then waits longer by the same time.
+4. Other managers may have renewed a lease (`deputy_leases`). A task without one waits for those.
 
 The caller must ensure that it responds only while no other leader can exist.
 """
@@ -16,6 +17,7 @@ The caller must ensure that it responds only while no other leader can exist.
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from dray.cluster.node_messages import Grant, GrantClaim, GrantReply, GrantRequest
@@ -24,6 +26,8 @@ from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 
 __all__ = ["SingletonLeaseTable"]
+
+DEPUTY_LEASE_RETRY_S = 1.0  # when such a lease ends is not known
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +54,12 @@ class SingletonLeaseTable:
         self._earlier_extension_s = extension_s
 
     def handle_request(
-        self, node_id: NodeId, request: GrantRequest, asked_at_s: float, extension_s: float = 0.0
+        self,
+        node_id: NodeId,
+        request: GrantRequest,
+        asked_at_s: float,
+        extension_s: float = 0.0,
+        deputy_leases: Sequence[GrantClaim] | None = (),
     ) -> GrantReply:
         """Return the response to a node's lease request, and record the leases granted.
 
@@ -59,12 +68,16 @@ class SingletonLeaseTable:
             request: Its request. Those of one node are answered in the order in which it sent them.
             asked_at_s: When the request was received; never less than before.
             extension_s: How much longer than usual the leases last.
+            deputy_leases: Those that other managers have renewed, read after `asked_at_s`; None:
+                they are unknown.
         """
         if request.is_complete:
             self._release_unclaimed(node_id, {claim.task_id for claim in request.claims})
         grants = []
         for claim in request.claims:
             wait_s = self._available_at_s(claim) - asked_at_s
+            if _may_be_held_by_other(claim, deputy_leases):
+                wait_s = max(wait_s, DEPUTY_LEASE_RETRY_S)
             if wait_s <= 0.0:
                 self._grant(node_id, claim, asked_at_s + SINGLETON_FAILOVER_WAIT_S + extension_s)
             grants.append(Grant(claim.task_id, max(0.0, wait_s)))
@@ -103,3 +116,12 @@ class SingletonLeaseTable:
         self._slots_by_node[node_id].discard(slot)
         if not self._slots_by_node[node_id]:
             del self._slots_by_node[node_id]
+
+
+def _may_be_held_by_other(claim: GrantClaim, deputy_leases: Sequence[GrantClaim] | None) -> bool:
+    return not claim.is_held and (
+        deputy_leases is None
+        or any(
+            other.slot == claim.slot and other.task_id != claim.task_id for other in deputy_leases
+        )
+    )

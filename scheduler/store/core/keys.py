@@ -18,6 +18,7 @@ from dray.names import NodeId, RequestId, SchedulerId
 __all__ = [
     "CA_KEY",
     "CLUSTER_KEY",
+    "DEPUTY_LEASES_PREFIX",
     "EVENT_SLOT_MAX",
     "GOSSIP_KEYRING_KEY",
     "KEY_NUMBER_MAX",
@@ -72,6 +73,8 @@ __all__ = [
 KEY_ROOT: Final = "/dray/v1/"
 CA_KEY: Final = KEY_ROOT + "authority"
 CLUSTER_KEY: Final = KEY_ROOT + "cluster"
+DEPUTY_LEASES_PREFIX: Final = KEY_ROOT + "deputy-leases/"
+"""Keys that expire within seconds, and are no part of a snapshot; see `nodes/deputy_leases.py`."""
 GOSSIP_KEYRING_KEY: Final = KEY_ROOT + "keyring"
 LEADER_KEY: Final = KEY_ROOT + "leader"
 MIGRATION_TARGET_KEY: Final = KEY_ROOT + "moving"

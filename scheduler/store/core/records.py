@@ -95,6 +95,7 @@ class LeaderRecord:
         since_unix_s: When it was elected.
         lease: Its lease, which another scheduler revokes once it has proof that it is dead.
         sole_lease: The long lease of a sole manager, which the key is attached to instead; 0: none.
+        checks_deputy_leases: It respects the singleton leases that other managers renew.
     """
 
     scheduler_id: SchedulerId
@@ -106,6 +107,7 @@ class LeaderRecord:
     since_unix_s: float = 0.0
     lease: int = 0
     sole_lease: int = 0
+    checks_deputy_leases: bool = False
 
 
 @dataclass(frozen=True, slots=True)

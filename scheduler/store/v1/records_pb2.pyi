@@ -44,6 +44,7 @@ class LeaderRecord(_message.Message):
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     LEASE_FIELD_NUMBER: _builtins.int
     SOLE_LEASE_FIELD_NUMBER: _builtins.int
+    CHECKS_DEPUTY_LEASES_FIELD_NUMBER: _builtins.int
     scheduler_id: _builtins.bytes
     """The scheduler."""
     cluster_id: _builtins.bytes
@@ -64,6 +65,8 @@ class LeaderRecord(_message.Message):
     """The long lease of a sole manager, which the key is attached to instead; 0: none. No other
     scheduler may revoke it.
     """
+    checks_deputy_leases: _builtins.bool
+    """Whether it respects the singleton leases that other managers renew."""
     def __init__(
         self,
         *,
@@ -76,10 +79,11 @@ class LeaderRecord(_message.Message):
         since_unix_s: _builtins.float = ...,
         lease: _builtins.int = ...,
         sole_lease: _builtins.int = ...,
+        checks_deputy_leases: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "node_id", b"node_id"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "address", b"address", "cluster_id", b"cluster_id", "generation", b"generation", "lease", b"lease", "node_id", b"node_id", "scheduler_id", b"scheduler_id", "since_unix_s", b"since_unix_s", "sole_lease", b"sole_lease", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_node_id", b"_node_id", "address", b"address", "checks_deputy_leases", b"checks_deputy_leases", "cluster_id", b"cluster_id", "generation", b"generation", "lease", b"lease", "node_id", b"node_id", "scheduler_id", b"scheduler_id", "since_unix_s", b"since_unix_s", "sole_lease", b"sole_lease", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__node_id: _TypeAlias = _typing.Literal["node_id"]  # noqa: Y015
     _WhichOneofArgType__node_id: _TypeAlias = _typing.Literal["_node_id", b"_node_id"]  # noqa: Y015

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from dray.clock import SystemClock
 from dray.cluster.crash_loops import describe_interruption, restart_count
 from dray.cluster.node_messages import GRANT_S, Grant, GrantClaim, GrantReply, GrantRequest
 from dray.model import AttemptState, RestartCondition, RestartPolicy, SlotKey
@@ -90,6 +91,26 @@ async def test_it_starts_when_it_is_granted(rig: Rig, guard: SeenGuard) -> None:
         await rig.assign(a_task(stop=True), entries=(ONE,))
         await rig.reached(S.STOPPED)
         assert await granted(rig) == GrantRequest(3, is_complete=True)
+
+
+async def test_another_manager_renews_an_overdue_lease_but_revives_none(rig, monkeypatch):
+    """A response after the stop signal may come when the slot has another task."""
+    async with rig.daemon() as agent:
+        await rig.assign(a_task(), entries=(ONE,))
+        await rig.reason()
+        await granted(rig)
+        await rig.reached(S.RUNNING)
+        singletons, now_s = agent.singletons, time.clock_gettime(time.CLOCK_BOOTTIME)
+        monkeypatch.setattr(SystemClock, "boottime_s", lambda _: now_s)
+        now_s += 3
+        claims = await singletons.wait_for_overdue_claims()
+        assert claims == [GrantClaim(task_id(1), SLOT, is_held=True)]
+        singletons.extend_leases([task_id(1), task_id(2)], now_s + GRANT_S)
+        now_s += GRANT_S - STOP_GRACE_S - 1
+        assert not singletons.has_lease_expired(task_id(1))
+        now_s += 1.5
+        singletons.extend_leases([task_id(1)], now_s + GRANT_S)
+        assert singletons.has_lease_expired(task_id(1))
 
 
 @pytest.mark.parametrize("has_leader", [True, False])
