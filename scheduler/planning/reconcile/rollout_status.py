@@ -104,7 +104,8 @@ def confirm_reports(
             f"{CONFIRMATION_NOTE_PREFIX} {min(silent)} to confirm that its new tasks still run; "
             f"to go on without it, use `dray node drain {min(silent)}`"
         )
-        notes.append(StatusNote(f"{key.project}/{key.service}", message))
+        if (note := StatusNote(f"{key.project}/{key.service}", message)) not in notes:
+            notes.append(note)
     return not silent
 
 

@@ -254,7 +254,7 @@ def test_monitoring_ends_only_when_the_node_responds(replicas):
         assert cluster.snapshot.rollouts[a_key()].state is state
         assert cluster.kept() == ([2] if is_stalled and replicas == 2 else [])
         notes = [note.message for note in cluster.run().plan.notes]
-        assert any("use `dray node drain n" in note for note in notes) is is_stalled
+        assert sum("use `dray node drain n" in note for note in notes) == is_stalled
 
 
 def test_an_update_waits_while_another_replica_is_away():
