@@ -324,6 +324,7 @@ class Agent:
             state = TaskState(task.task_id, task.slot, since_unix_s=self._clock.unix_s())
             self.tasks.add(replace(state, service_revision=task.service_revision))
             self._start_runner(task.task_id)
+        self._end_unseen_tasks()
         awaiting = frozenset(key for key in change.to_stop if self._awaits_successor(key))
         self.tasks.set_awaiting_successor(awaiting)
         for task_id in change.to_stop:
@@ -339,6 +340,15 @@ class Agent:
                 self.tasks.apply_event(task_id, ImageSourceChanged())
                 self._wake_runner(task_id)
         self.tasks.changed.notify()
+
+    def _end_unseen_tasks(self) -> None:
+        """Report tasks that first arrive with a stop as stopped, once no container is unknown."""
+        tasks = self.assigned.assignment.tasks if self.assigned else ()
+        for task in tasks:
+            if task.stop and task.task_id not in self.tasks.states and self.has_adopted_containers:
+                self.tasks.add(TaskState(task.task_id, task.slot))
+                self.tasks.apply_event(task.task_id, DesiredStateChanged(False))
+                self._start_runner(task.task_id)
 
     def _awaits_successor(self, task_id: TaskId) -> bool:
         """Return whether a running task's stop waits until the leader confirms it."""
@@ -581,6 +591,7 @@ class Agent:
             await self._adopt_containers()
             stored.cancel()
             self.has_adopted_containers = True
+            self._end_unseen_tasks()
             self._update_stop_signals()
             await self.singletons.claim_running_slots()
             self._task_group = group

@@ -77,3 +77,15 @@ async def test_a_doubted_stop_begins_when_the_leader_confirms_it(tmp_path, monke
         await rig.assign(a_task(stop=True))
         await rig.reached(AttemptState.STOPPED)
         assert not agent.tasks.reports[task_id(1)].awaits_successor
+
+
+async def test_a_task_that_is_stopped_before_its_node_sees_it_is_reported(tmp_path):
+    """The leader keeps it assigned until then, and its service does not converge."""
+    rig = await asyncio.to_thread(Machine, tmp_path / "node")
+    async with rig.daemon(), asyncio.timeout(10):
+        for _ in ("while the daemon starts", "later"):
+            await rig.assign(a_task(stop=True))
+            await rig.reached(AttemptState.STOPPED)
+            assert not rig.engine.containers
+            await rig.assign()
+            await rig.gone()
