@@ -493,7 +493,8 @@ class ClusterState:
         if note.startswith(CONFIRMATION_NOTE_PREFIX):
             return [note]
         pending = self.leader_state.pending_reasons
-        reasons = (pending.get(task.slot) for task in tasks if task.state is SlotState.RUNNING)
+        kept = (SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.FAILED)
+        reasons = (pending.get(task.slot) for task in tasks if task.state in kept)
         return [f"the update waits: {reason}" for reason in dict.fromkeys(reasons) if reason]
 
     def _lost_node_notes(self, key: ServiceKey, tasks: list[Task]) -> tuple[str, ...]:

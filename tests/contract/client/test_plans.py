@@ -19,6 +19,7 @@ from dray.model import (
     AttemptState,
     Availability,
     ConstraintOp,
+    Health,
     Placement,
     PlacementConstraint,
     RebalanceMode,
@@ -134,6 +135,10 @@ async def test_an_update_without_a_node_says_why() -> None:
         made.lead(pending_reasons={a_slot(1): "no memory"})
         service = (await client.get_service("shop", "web")).service
         assert service.problems == ("the update waits: no memory",)
+        made.report(running(a_task(1), health=Health.UNHEALTHY))
+        made.lead(pending_reasons={a_slot(1): "no memory"})
+        service = (await client.get_service("shop", "web")).service
+        assert "the update waits: no memory" in service.problems
 
 
 async def test_a_task_that_its_volume_holds_does_not_wait_for_capacity() -> None:
