@@ -1,4 +1,4 @@
-"""A starting daemon renews the stored singleton leases, through the leader's real service."""
+"""A node renews singleton leases without its stream, through a scheduler's real service."""
 
 from __future__ import annotations
 
@@ -18,10 +18,11 @@ from dray.daemon.log import get_logger
 from dray.model import Epoch, StoreRevision
 from dray.node.agent.disk.atomic_files import lock_directory
 from dray.node.agent.session import early_renewal
+from dray.node.agent.session.fallback_renewal import renew_overdue_leases
 from dray.node.guard.guard import Guard, GuardedTask
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.store.interface import Compare, CompareField
-from tests.builders import CLUSTER_ID, a_slot, an_id, node_id, task_id
+from tests.builders import CLUSTER_ID, a_slot, a_task, an_id, node_id, task_id
 from tests.fakes.store import MemoryData, MemoryStore
 
 SNAPSHOT = SimpleNamespace(
@@ -119,3 +120,29 @@ async def test_only_a_held_lease_is_renewed(settings, remaining_s, obstacle, is_
         assert before_s + GRANT_S <= task.expires_at_s <= boottime_s() + GRANT_S
     else:
         assert task.expires_at_s == until_s
+
+
+async def test_a_follower_renews_an_overdue_lease(monkeypatch):
+    """The lease counts from before the request."""
+    task = a_task(1, a_slot())
+    monkeypatch.setattr(SNAPSHOT, "leader", None, raising=False)
+    assignments = {node_id(1): SimpleNamespace(tasks=(task,))}
+    monkeypatch.setattr(SNAPSHOT, "assignments", assignments, raising=False)
+    overdue, renewals = asyncio.Queue(), asyncio.Queue()
+    overdue.put_nowait([GrantClaim(task.task_id, task.slot, is_held=True)])
+    singletons = SimpleNamespace(
+        wait_for_overdue_claims=overdue.get, extend_leases=lambda *args: renewals.put_nowait(args)
+    )
+    async with serve_scheduler(is_leader=False) as (follower, _):
+        session = SimpleNamespace(
+            identity=SimpleNamespace(cluster_id=CLUSTER_ID, node_id=node_id(1)),
+            settings=SimpleNamespace(certificate=None, insecure=False),
+            list_scheduler_addresses=lambda: (follower,),
+        )
+        before_s = boottime_s()
+        running = asyncio.create_task(renew_overdue_leases(session, singletons, SystemClock()))
+        task_ids, until_s = await renewals.get()
+        running.cancel()
+        await asyncio.wait({running})
+    assert task_ids == [task.task_id]
+    assert before_s + GRANT_S <= until_s <= boottime_s() + GRANT_S
