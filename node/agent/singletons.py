@@ -1,4 +1,4 @@
-"""Runs singleton tasks only while they hold a lease from the leader, and keeps the guard informed.
+"""Runs singleton tasks only while they hold a lease from a manager, and keeps the guard informed.
 
 The guard (`dray.node.guard`) is a separate process that kills a container when its lease expires.
 """

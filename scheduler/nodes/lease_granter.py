@@ -3,7 +3,8 @@
 A leader may have been deposed without knowing it yet. So it checks the store after a request
 arrives, and responds only if its leader key is still there. Then no other leader existed when the
 node sent the request, which is when the node starts counting the lease. A sole manager
-knows that without etcd (`leader/election/sole_lease.py`).
+knows that without etcd (`leader/election/sole_lease.py`). A task without a lease always needs etcd,
+since another manager may have renewed its predecessor's (`deputy_leases.py`).
 """
 
 from __future__ import annotations

@@ -237,7 +237,7 @@ def _awaits_successor(context: PlanningContext, item: AssignedTask) -> bool:
 def _finish_stop(
     context: PlanningContext, slot: DesiredSlot, item: AssignedTask, live: list[AssignedTask]
 ) -> list[Action]:
-    """Return the next action for a task that has exited or was told to stop."""
+    """Return the next action for a task that has exited or has a stop order."""
     reason = ActionReason.ENDED
     if _awaits_successor(context, item):
         is_broken = context.observed.is_task_broken(item.task.task_id)
