@@ -6,7 +6,7 @@ runs twice, because:
 
 1. The leader grants no lease to another task of the slot while such a key exists.
 2. The key is written only under a leader that checks these keys, or while none leads. A later one
-   starts no singleton for as long as the key lasts.
+   starts no singleton for as long as the key lasts. A sole manager checks once (`sole_lease.py`).
 3. A node accepts a renewal only while it still holds the lease, so a late one revives nothing.
 """
 
@@ -39,6 +39,8 @@ async def renew_as_deputy(
     leader, assignment = snapshot.leader, snapshot.assignments.get(node_id)
     if leader is not None and not leader.record.checks_deputy_leases:
         raise Unavailable("the leader is of an older release, and alone renews leases")
+    if leader is not None and leader.record.sole_lease:
+        raise Unavailable("the leader is the sole manager, and alone renews leases")
     tasks = assignment.tasks if assignment else ()
     assigned = {(task.slot, task.task_id) for task in tasks if not task.stop}
     held = [claim for claim in claims if claim.is_held and (claim.slot, claim.task_id) in assigned]
@@ -46,10 +48,10 @@ async def renew_as_deputy(
         raise Unavailable("these tasks are no longer assigned to the node")
     rows = [(c.slot.project, c.slot.service, c.slot.slot, c.task_id) for c in held]
     lease = await store.grant_lease(math.ceil(SINGLETON_FAILOVER_WAIT_S))
-    term = leader.create_revision if leader else StoreRevision(0)
+    revision = leader.mod_revision if leader else StoreRevision(0)
     put = Put(f"{DEPUTY_LEASES_PREFIX}{lease}", json.dumps(rows).encode(), lease)
-    is_same_term = Compare(LEADER_KEY, CompareField.CREATE_REVISION, term)
-    txn = Txn((is_same_term,), (put,), is_safe_to_retry=True)
+    is_same_leader = Compare(LEADER_KEY, CompareField.MOD_REVISION, revision)
+    txn = Txn((is_same_leader,), (put,), is_safe_to_retry=True)
     if not isinstance(await store.commit(txn), Committed):
         raise Unavailable("the leader has changed")
     return GrantReply(0, tuple(Grant(claim.task_id) for claim in held))

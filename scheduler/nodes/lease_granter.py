@@ -2,9 +2,9 @@
 
 A leader may have been deposed without knowing it yet. So it checks the store after a request
 arrives, and responds only if its leader key is still there. Then no other leader existed when the
-node sent the request, which is when the node starts counting the lease. A sole manager
-knows that without etcd (`leader/election/sole_lease.py`). A task without a lease always needs etcd,
-since another manager may have renewed its predecessor's (`deputy_leases.py`).
+node sent the request, which is when the node starts counting the lease. Before it grants a first
+lease, it also reads those that other managers have renewed (`deputy_leases.py`). A sole manager
+knows both without etcd (`leader/election/sole_lease.py`).
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class SingletonLeaseGranter:
             store: The store.
             fence: Holds while this scheduler leads.
             mirror: Shows whether an upgrade extends the leases; None: none does.
-            has_sole_lease: Returns whether it is certain that no other scheduler leads now.
+            has_sole_lease: Returns whether it is certain that no other scheduler grants leases.
         """
         if mirror is not None:
             await mirror.wait_revision(fence.revision)  # all writes of earlier leaders
@@ -103,10 +103,12 @@ class SingletonLeaseGranter:
             self._has_requests.clear()
             requests, self._requests = self._requests, {}
             claims = (claim for _, request, _ in requests.values() for claim in request.claims)
-            is_leading, others = await asyncio.gather(
-                self._confirm_leadership(store, fence, has_sole_lease),
-                _read_deputy_leases(store, is_needed=not all(claim.is_held for claim in claims)),
-            )
+            others: list[GrantClaim] | None = []
+            if not (is_leading := has_sole_lease()):
+                is_leading, others = await asyncio.gather(
+                    self._confirm_leadership(store, fence),
+                    _read_deputy_leases(store, is_needed=not all(c.is_held for c in claims)),
+                )
             if is_leading:
                 extension_s = _read_extension_s(mirror)
                 for node_id, (link, request, at_s) in requests.items():
@@ -116,16 +118,12 @@ class SingletonLeaseGranter:
                     link.put(reply)
             await self._clock.sleep(BATCH_WINDOW_S)
 
-    async def _confirm_leadership(
-        self, store: Store, fence: Compare, has_sole_lease: Callable[[], bool]
-    ) -> bool:
+    async def _confirm_leadership(self, store: Store, fence: Compare) -> bool:
         """Return whether this scheduler certainly led when this was called.
 
         The transaction soon leaves a hung server for the next, and so never hears from servers that
         are all slow. The read waits for those.
         """
-        if has_sole_lease():
-            return True
 
         async def compare_key() -> bool:
             response = await store.commit(Txn((fence,), (), is_safe_to_retry=True))

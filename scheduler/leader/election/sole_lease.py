@@ -13,6 +13,7 @@ asking etcd. This does not rely on the manager really being alone:
 3. The lease counts from before its grant or renewal was sent, and only once the move is confirmed.
 4. It stops counting before the move back is sent, and never counts again. Each move compares the
    key's mod revision, so a delayed one cannot undo a later one.
+5. No other manager renews a singleton lease after the move, and their earlier ones have expired.
 
 A scheduler that this one has not noticed therefore waits longer for its turn, and nothing worse.
 """
@@ -28,6 +29,7 @@ from dray.errors import DrayError, Unavailable
 from dray.model import Epoch
 from dray.scheduler.leader.election.core import is_sole_manager
 from dray.scheduler.leader.election.driver import Election
+from dray.scheduler.nodes.deputy_leases import list_deputy_leases
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import LEADER_KEY
 from dray.scheduler.store.core.records import LeaderRecord
@@ -102,6 +104,8 @@ class SoleLease:
         lease = await self._store.grant_lease(SOLE_LEASE_TTL_S)
         self._may_have_moved = True
         await self._move_key(lease, is_sole=True)
+        while await list_deputy_leases(self._store):  # they last seconds
+            await self._clock.sleep(POLL_INTERVAL_MIN_S)
         self._hold(lease, sent_at_s)
         self._log.info("leading as the sole manager")
 

@@ -67,10 +67,11 @@ class VolumeKey:
 
 @dataclass(frozen=True, slots=True)
 class Leader:
-    """The leader, and the create revision of its key, which is part of its epoch."""
+    """The leader, and the revisions of its key; the create revision is part of its epoch."""
 
     record: LeaderRecord
     create_revision: StoreRevision
+    mod_revision: StoreRevision
 
 
 @dataclass(frozen=True, slots=True)

@@ -455,7 +455,7 @@ def _leader(change: DecodedChange) -> Leader | None:
     if change.item is None:
         return None
     assert isinstance(change.value, LeaderRecord)
-    return Leader(change.value, change.item.create_revision)
+    return Leader(change.value, change.item.create_revision, change.item.mod_revision)
 
 
 assert {field.name for field in dataclasses.fields(Snapshot)} == {

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.api.reads.jobs import job_view
@@ -26,7 +25,7 @@ class Corrected(World):
     def snapshot(self) -> Snapshot:
         """Return the store with the leader's record."""
         record = LeaderRecord(SchedulerId(an_id(1)), CLUSTER_ID, 1, "", since_unix_s=1_000.0)
-        return replace(super().snapshot(), leader=Leader(record, StoreRevision(1)))
+        return replace(super().snapshot(), leader=Leader(record, 1, 1))
 
     def observed(self) -> ObservedState:
         """Return the reports, and whether the clock was set back."""

@@ -16,7 +16,6 @@ from dray.model import (
     ServiceMode,
     ServiceModeKind,
     ServiceRecord,
-    StoreRevision,
 )
 from dray.names import SchedulerId
 from dray.scheduler.planning.jobs.runs import apply_run_options, build_run_service
@@ -237,7 +236,7 @@ def test_a_machine_that_boots_with_an_old_time_runs_nothing_again() -> None:
     class Led(World):
         def snapshot(self) -> Snapshot:
             record = LeaderRecord(SchedulerId(an_id(1)), CLUSTER_ID, 1, "", since_unix_s=1_030.0)
-            return replace(super().snapshot(), leader=Leader(record, StoreRevision(1)))
+            return replace(super().snapshot(), leader=Leader(record, 1, 1))
 
     for later, expected in (((100_000.0, 100_019.0), []), ((1_700.0, 1_745.0), ["dump-run-1"])):
         world = Led.of(a_job(), nodes=1)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import random
 from dataclasses import replace
 
@@ -19,7 +20,7 @@ from dray.scheduler.leader.election.sole_lease import SOLE_LEASE_TTL_S, SoleLeas
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import CLUSTER_KEY, LEADER_KEY
+from dray.scheduler.store.core.keys import CLUSTER_KEY, DEPUTY_LEASES_PREFIX, LEADER_KEY
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
@@ -29,6 +30,8 @@ from tests.simulation.scheduler.loop import LoopClock, run_virtual
 
 LOG = get_logger(__name__)
 TTL_S = 5
+HELD = GrantClaim(task_id(1), a_slot(), is_held=True)
+REQUEST = GrantRequest(1, True, (HELD,))
 
 
 class NeverPaused:
@@ -84,11 +87,11 @@ class Manager:
         granting = self.granter.run(self.store, term.fence, None, sole.is_valid)
         await asyncio.gather(sole.run(), granting)
 
-    def request_lease(self):
+    def request_lease(self, claim=HELD):
         """Ask for a singleton's lease; return the list that gets the reply."""
         replies = Replies()
         if self.granter is not None:
-            self.granter.enqueue_request(node_id(1), replies, REQUEST)
+            self.granter.enqueue_request(node_id(1), replies, replace(REQUEST, claims=(claim,)))
         return replies
 
     async def stop(self):
@@ -96,9 +99,6 @@ class Manager:
         for task in self.tasks:
             task.cancel()
         await asyncio.wait(self.tasks)
-
-
-REQUEST = GrantRequest(1, True, (GrantClaim(task_id(1), a_slot(), is_held=True),))
 
 
 class World:
@@ -150,6 +150,26 @@ def test_a_sole_manager_leads_and_grants_through_a_stall():
         manager.store.is_cut_off = False
         await asyncio.sleep(2)
         assert len(manager.epochs) == 2
+
+    in_world(scenario)
+
+
+@pytest.mark.parametrize("has_deputy_lease", [False, True])
+def test_a_singleton_starts_during_a_stall(has_deputy_lease):
+    """But not while a former manager's renewal of its predecessor's lease may last."""
+
+    async def scenario(world):
+        if has_deputy_lease:
+            slot = HELD.slot
+            rows = json.dumps([(slot.project, slot.service, slot.slot, HELD.task_id)])
+            world.data.commit(Txn((), (Put(f"{DEPUTY_LEASES_PREFIX}1", rows.encode()),)))
+        manager = await world.start(1)
+        await asyncio.sleep(20)
+        manager.store.is_cut_off = True
+        replies = manager.request_lease(GrantClaim(task_id(2), HELD.slot))
+        await asyncio.sleep(1)
+        waits_s = [grant.wait_s for reply in replies for grant in reply.grants]
+        assert (waits_s == [0]) is not has_deputy_lease
 
     in_world(scenario)
 

@@ -12,6 +12,7 @@ from dray.errors import Unavailable
 from dray.scheduler.nodes.deputy_leases import list_deputy_leases, renew_as_deputy
 from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
 from dray.scheduler.store.core.keys import LEADER_KEY
+from dray.scheduler.store.core.snapshot import Leader
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 from tests.builders import a_slot, a_task, node_id, task_id
 from tests.fakes.store import MemoryData, MemoryStore
@@ -25,8 +26,8 @@ async def create_cluster(clock, *, has_leader=True):
     store, leader = MemoryStore(MemoryData(clock.monotonic_s)), None
     if has_leader:
         written = await store.commit(Txn((), (Put(LEADER_KEY, b""),)))
-        record = SimpleNamespace(checks_deputy_leases=True)
-        leader = SimpleNamespace(create_revision=written.revision, record=record)
+        record = SimpleNamespace(checks_deputy_leases=True, sole_lease=0)
+        leader = Leader(record, written.revision, written.revision)
     assignments = {node_id(1): SimpleNamespace(tasks=(TASK,))}
     return store, SimpleNamespace(leader=leader, assignments=assignments)
 
@@ -80,11 +81,16 @@ async def test_a_lease_is_renewed_during_an_election():
     assert await list_deputy_leases(store) == [HELD]
 
 
-@pytest.mark.parametrize("cause", ["older leader", "new leader", "stopped", "moved", "expired"])
+@pytest.mark.parametrize(
+    "cause", ["older leader", "new leader", "sole", "now sole", "stopped", "moved", "expired"]
+)
 async def test_a_deputy_refuses(cause):
     """It leaves no key behind."""
     store, snapshot = await create_cluster(ManualClock())
     snapshot.leader.record.checks_deputy_leases = cause != "older leader"
+    snapshot.leader.record.sole_lease = 7 if cause == "sole" else 0
+    if cause == "now sole":
+        await store.commit(Txn((), (Put(LEADER_KEY, b"on another lease"),)))
     snapshot.leader = None if cause == "new leader" else snapshot.leader
     snapshot.assignments[node_id(1)].tasks = (replace(TASK, stop=cause == "stopped"),)
     claim = replace(HELD, is_held=cause != "expired")
