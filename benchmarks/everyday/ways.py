@@ -40,9 +40,9 @@ ONE: Final = (
     "cat /proc/sys/kernel/random/uuid > /www/index.html; httpd -p 80 -h /www; "
     "trap 'exit 0' TERM; sleep 100000 & wait",
 )
-# It passes at once, so the time is the orchestrator's and the engine's.
-HEALTH_CHECK: Final = "    healthcheck: {test: 'true', interval: 1s}\n"
-HEALTH_CHECK_FLAGS: Final = ("--health-cmd", "true", "--health-interval", "1s")
+# It passes at once. At one check a second, the checks alone would saturate two cores.
+HEALTH_CHECK: Final = "    healthcheck: {test: 'true', interval: 3s}\n"
+HEALTH_CHECK_FLAGS: Final = ("--health-cmd", "true", "--health-interval", "3s")
 COMPOSE: Final = f"""
 name: shop
 services:
