@@ -16,7 +16,7 @@ from dray.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from dray.images import DISK_FULL_KEY, abbreviate_digests, is_sent
+from dray.images import DISK_FULL_KEY, abbreviate_digests, is_sent, reference_for_copied_image
 from dray.model import NodeCondition, PullPolicy, ServiceKey, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.api.contents import ProjectContentStore
@@ -147,31 +147,33 @@ class SuccessorImages:
         return ImageCheck()
 
     async def _fetch(self, node_id: NodeId, record: ServiceRecord) -> None:
-        """Bring an image to a node. One from a registry may also stay on a peer until it is needed.
+        """Bring an image to a node, from its registry or else from another node.
 
         Raises:
-            DrayError: Neither its registry nor another node can provide it.
+            DrayError: Neither can provide it.
         """
         image, project = record.spec.pinned_image, record.project
+        failure: DrayError = NotFound(
+            "no ready node has this built image; deploy it again with `dray up --build`",
+            context={"image": image.reference},
+        )
         if not is_sent(image.reference):
             wanted = ServiceImage(
                 project, image.reference, image.platform, record.has_project_image
             )
             try:
                 await self._puller.pull_one(node_id, wanted)
+            except ResourceExhausted:
+                raise
             except DrayError as error:
-                if isinstance(error, ResourceExhausted) or not await self._find_peer(
-                    node_id, record
-                ):
-                    raise
-            return
+                failure = error
+            else:
+                return
         if (source := await self._find_peer(node_id, record)) is None:
-            raise NotFound(
-                "no ready node has this built image; deploy it again with `dray up --build`",
-                context={"image": image.reference},
-            )
+            raise failure
         peer, lookup = source
-        identity = ImageIdentity(image.reference, lookup.image_id, ImageLayers())
+        name = reference_for_copied_image(image.reference)
+        identity = ImageIdentity(name, lookup.image_id, ImageLayers())
         request = (
             OpenRelay(project_images=ProjectImageRequest(project, load=identity))
             if record.has_project_image

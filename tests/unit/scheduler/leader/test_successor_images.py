@@ -2,12 +2,14 @@
 
 import asyncio
 import contextlib
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from dray.clock import SystemClock
 from dray.errors import NotFound, PermissionDenied, ResourceExhausted, Unavailable
+from dray.model import ImagePin
 from dray.scheduler.api.core.interfaces import LeaderState
 from dray.scheduler.leader.successor_images import SuccessorImages
 from dray.scheduler.planning.reconcile import ObservedState
@@ -17,7 +19,9 @@ from tests.builders import a_key, a_node, a_record, a_service, a_snapshot, node_
 from tests.contract.client.rig import FakeRelay, ready
 
 BUILT = "shop-web:dray-0123456789ab"
+PINNED = "web:3"
 NAMED = {"image": "web:2"}
+NOT_IN_REGISTRY = [NotFound("no tag", context=NAMED)]
 HAS, LACKS, SILENT = [ImageInfo(image_id="sha256:1")], [ImageInfo()], [Unavailable("no stream")]
 
 
@@ -29,18 +33,20 @@ async def check(image, own, peer, transfer):
     async def open_relay(node, request):
         if request.fetch_image or request.load_image:
             transfers.append("pull" if request.fetch_image else "copy")
-            yield FakeRelay(transfer, request)
+            is_accepted = transfer is NOT_IN_REGISTRY and request.load_image
+            yield FakeRelay([] if is_accepted else transfer, request)
         else:
             lookup = own if node == node_id(1) else peer
             yield FakeRelay([b"archive"] if request.save_image else lookup, request)
 
+    service = a_service(image=image)
+    if image == PINNED:  # only then may a peer's image be copied
+        service = replace(service, image_pin=ImagePin(digest="sha256:" + "1" * 64))
     nodes = [a_node(1), a_node(2)]
     state = LeaderState(ObservedState({node.node_id: ready(node) for node in nodes}))
     environment = SimpleNamespace(
         relays=SimpleNamespace(open=open_relay),
-        mirror=SimpleNamespace(
-            snapshot=a_snapshot([a_record(a_service(image=image))], nodes=nodes)
-        ),
+        mirror=SimpleNamespace(snapshot=a_snapshot([a_record(service)], nodes=nodes)),
         leadership=SimpleNamespace(leader_state=lambda: state),
         clock=SystemClock(),
     )
@@ -61,9 +67,12 @@ async def check(image, own, peer, transfer):
         ("web:2", SILENT, LACKS, [], ("waits", [])),
         ("web:2", LACKS, LACKS, [], ("confirmed", ["pull"])),
         ("web:2", LACKS, LACKS, [Unavailable("timeout", context=NAMED)], ("waits", ["pull"])),
-        ("web:2", LACKS, LACKS, [NotFound("no tag", context=NAMED)], ("final", ["pull"])),
+        ("web:2", LACKS, LACKS, NOT_IN_REGISTRY, ("final", ["pull"])),
+        ("web:2", LACKS, HAS, NOT_IN_REGISTRY, ("final", ["pull"])),
+        (PINNED, LACKS, HAS, NOT_IN_REGISTRY, ("confirmed", ["pull", "copy"])),
+        (PINNED, LACKS, HAS, [Unavailable("timeout")], ("waits", ["pull", "copy"])),
         ("web:2", LACKS, LACKS, [PermissionDenied("login", context=NAMED)], ("final", ["pull"])),
-        ("web:2", LACKS, HAS, [ResourceExhausted("full", context=NAMED)], ("final", ["pull"])),
+        (PINNED, LACKS, HAS, [ResourceExhausted("full", context=NAMED)], ("final", ["pull"])),
         ("web:2", LACKS, LACKS, [ResourceExhausted("too many relays")], ("waits", ["pull"])),
         (BUILT, LACKS, HAS, [], ("confirmed", ["copy"])),
         (
