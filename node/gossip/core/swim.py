@@ -13,7 +13,6 @@ from typing import Final
 from dray.model import (
     Fact,
     FactKey,
-    FactView,
     FaultKind,
     Member,
     MemberState,
@@ -25,13 +24,14 @@ from dray.node.gossip.core.broadcast_queue import QUEUED_ITEMS_MAX
 from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.facts.fragments import PARTIAL_FACTS_MAX, FactReassembler, fragment_fact
 from dray.node.gossip.core.facts.local_facts import LocalFactPublisher
-from dray.node.gossip.core.facts.store import FactStore, MergeResult
+from dray.node.gossip.core.facts.store import FactStore, FactStoreView, MergeResult
 from dray.node.gossip.core.facts.sync import PULL_TIMER, AntiEntropy
 from dray.node.gossip.core.interface import (
     DatagramReceived,
     EchoRepliesStopped,
     Effect,
     Event,
+    EvidenceChanged,
     FactRefused,
     GossipAddress,
     JoinCluster,
@@ -226,7 +226,7 @@ class SwimCore:
         self._roster.load_members_from_store(self._identity.node_id)
         self._fact_publisher.resume_from_stored_version()
 
-    def view(self) -> FactView:
+    def view(self) -> FactStoreView:
         """Return the current view."""
         return self._store.view()
 
@@ -345,6 +345,8 @@ class SwimCore:
         keys = self._store.take_changed_keys()
         if keys or is_member_changed:
             out.append(ViewChanged(self._store.sequence, keys))
+            # Otherwise a reader of the evidence would see the view before its changes are tracked.
+            out.sort(key=lambda effect: isinstance(effect, EvidenceChanged))
         return out
 
     # ---- timers and time

@@ -144,7 +144,7 @@ class GossipService:
         self._daemon_loop: asyncio.AbstractEventLoop | None = None
         self._gossip_loop: asyncio.AbstractEventLoop | None = None
         self._driver: GossipIoDriver | None = None
-        self._core: GossipCore | None = None
+        self._core: SwimCore | None = None
         self._stop_event: asyncio.Event | None = None
         self._failure: BaseException | None = None
         self._run_count = 0

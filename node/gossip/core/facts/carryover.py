@@ -1,7 +1,7 @@
 """Keeps a restarted daemon's gossiped facts (such as endpoints) until it republishes them.
 
-The store deletes a node's facts on the first message with a newer boot number (`life`), and that
-message arrives before the new facts. Readers would conclude that the node's containers are gone:
+The store deletes a node's facts on the first rumour or fact with a newer boot number (`life`),
+before the other new facts have arrived. Readers would conclude that the node's containers are gone:
 they would reset connections, drop DNS names and remove the route to its subnet. So views keep each
 old fact until its replacement arrives, for at most `RETAINED_FACT_TTL_S`. Its endpoints keep their
 previous state, because a restarted daemon proves nothing about its containers.
@@ -27,6 +27,7 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.node.gossip.core.facts.packing import decode_service_facts, parse_service_fact_name
+from dray.node.gossip.core.facts.store import FactStoreView
 from dray.node.gossip.core.members.rumours import is_daemon_down
 
 __all__ = ["RETAINED_FACT_TTL_S", "RestartFactRetainer"]
@@ -60,7 +61,9 @@ class RestartFactRetainer:
         self._last_expiry_sequence = 0
         self._last_retention_sequence = 0
 
-    def track_view_change(self, view: FactView, changed: Iterable[FactKey], now_s: float) -> None:
+    def track_view_change(
+        self, view: FactStoreView, changed: Iterable[FactKey], now_s: float
+    ) -> None:
         """Process the store's next view, given the keys of the facts that changed in it."""
         last, self._last_view = self._last_view, view
         facts = {key: old for key, old in self._retained_facts.items() if view.fact(key) is None}
@@ -69,7 +72,7 @@ class RestartFactRetainer:
             old = last.fact(key)
             if old is None or before is None or after is None or view.fact(key) is not None:
                 continue
-            if after.life > old.version.life:
+            if max(after.life, view.get_facts_boot_number(key.node_id)) > old.version.life:
                 facts[key] = _RetainedFact(old, before, now_s + RETAINED_FACT_TTL_S)
         if facts or self._retained_facts:
             self._last_retention_sequence = view.sequence + self._expiry_count

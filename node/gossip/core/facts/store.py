@@ -257,6 +257,10 @@ class FactStoreView:
         fact = (self._facts.get(key.node_id) or NO_FACTS).facts.get(key.name)
         return fact if fact is not None and fact.value is not None else None
 
+    def get_facts_boot_number(self, node_id: NodeId) -> int:
+        """Return the boot that a node's facts are from; it may be newer than its member's."""
+        return (self._facts.get(node_id) or NO_FACTS).boot_number
+
     def changed_since(self, sequence: int) -> frozenset[ServiceKey] | None:
         """Return the services that changed after view `sequence`; None means possibly all."""
         if sequence < self._history_start_sequence or sequence > self._sequence:

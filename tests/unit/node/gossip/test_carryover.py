@@ -54,6 +54,16 @@ def test_a_new_life_drops_nothing_before_its_facts_arrive() -> None:
     assert slots(between) == [1, 2]
 
 
+def test_a_fact_may_be_the_first_sign_of_a_new_life() -> None:
+    """Another member may pass it on before the rumour of the restart arrives."""
+    reader = Reader()
+    before = reader.hear()
+    for news in (fact("a", "node:zone", b"east", life=2), member("a", life=2)):
+        between = reader.hear(news)
+        assert between.endpoints(WEB) == before.endpoints(WEB)
+        assert between.fact(SUBNET) == before.fact(SUBNET)
+
+
 def test_old_endpoints_keep_their_standing() -> None:
     """A node that is back after a power cut does not make its old endpoints ready."""
     for seen, kept in (
