@@ -48,7 +48,7 @@ REVISIONS = st.integers(1, 30).map(StoreRevision)
 def a_leader(owner: SchedulerId, lease: int, created: int, generation: int) -> Leader:
     """Return the leader key of a scheduler."""
     record = LeaderRecord(owner, CLUSTER_ID, generation, "127.0.0.1:1", lease=LeaseId(lease))
-    return Leader(record, StoreRevision(created))
+    return Leader(record, StoreRevision(created), StoreRevision(created))
 
 
 LEADERS = st.builds(

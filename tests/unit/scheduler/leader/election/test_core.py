@@ -55,7 +55,7 @@ def leader(
 ) -> Leader:
     """Return a leader as the store shows it."""
     record = LeaderRecord(scheduler_id, CLUSTER_ID, generation, "127.0.0.1:7400", lease=lease)
-    return Leader(record, StoreRevision(created))
+    return Leader(record, StoreRevision(created), StoreRevision(created))
 
 
 def seen(leads: Leader | None = None, *, revision: int = 60, generation: int = 1) -> StoreObserved:
