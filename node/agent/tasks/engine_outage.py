@@ -7,7 +7,7 @@ would be reported as running for as long as the engine hangs, and the leader wou
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Set
+from collections.abc import Callable, Mapping, Set
 from typing import Final
 
 from dray.clock import Clock
@@ -23,7 +23,9 @@ __all__ = ["EngineOutageMonitor"]
 
 CHECK_INTERVAL_S: Final = 2.0  # a healthy engine reports an exit within tenths of a second
 PING_TIMEOUT_S: Final = 2.0
-_EXITED_OVERRIDE: Final = ReportOverride(
+# Not UNHEALTHY yet: the exit code may show a success.
+_EXITED_OVERRIDE: Final = ReportOverride(Health.STARTING, "its process has exited")
+_ENGINE_HANGS_OVERRIDE: Final = ReportOverride(
     Health.UNHEALTHY, "its process has exited, and the Docker Engine does not respond"
 )
 # Not UNHEALTHY: the reboot of a node is no failure of an update.
@@ -41,28 +43,32 @@ class EngineOutageMonitor:
         self._runtime = runtime
         self._clock = clock
         self._wake_runner = wake
-        self._unconfirmed_exits: dict[str, ReportOverride] = {}  # by container id
-        self._restarting_container_ids: set[str] = (
-            set()
-        )  # those whose start is retried after a reboot
+        # Those whose start is retried after a reboot.
+        self._restarting_container_ids: set[str] = set()
         self._exit_recorded = ChangeSignal()
 
+    @property
+    def _unconfirmed_exits(self) -> Mapping[str, ReportOverride]:
+        """What is reported for each of them, by container id."""
+        return self._tasks.report_overrides
+
     def record_process_exit(self, container_id: str) -> None:
-        """Note that the kernel has reported the exit of a container's process."""
-        self._unconfirmed_exits[container_id] = _EXITED_OVERRIDE
+        """Report at once that a container does not serve: the kernel has reported its exit."""
+        self._tasks.set_report_overrides(
+            {**self._unconfirmed_exits, container_id: _EXITED_OVERRIDE}
+        )
         self._restarting_container_ids.discard(container_id)
         self._exit_recorded.notify()
 
     def record_reboot(self) -> None:
         """Note that none of the stored containers runs, which is reported at once."""
         states = self._tasks.states.values()
-        self._unconfirmed_exits = {
-            state.container_id: _REBOOTED_OVERRIDE for state in states if state.container_id
-        }
+        self._tasks.set_report_overrides(
+            {state.container_id: _REBOOTED_OVERRIDE for state in states if state.container_id}
+        )
         self._restarting_container_ids = (
             self._unconfirmed_exits.keys() - self._list_running_container_ids()
         )
-        self._tasks.set_report_overrides(self._unconfirmed_exits)
         self._exit_recorded.notify()
 
     def mark_running(self, container_id: str) -> None:
@@ -82,7 +88,7 @@ class EngineOutageMonitor:
                 active - (self._restarting_container_ids & self._list_running_container_ids())
             )
             if self._unconfirmed_exits and not await self._is_engine_responding():
-                self._tasks.set_report_overrides(self._unconfirmed_exits)
+                self._report_engine_outage()
                 self._complete_pending_stops()
 
     def _list_running_container_ids(self) -> set[str]:
@@ -90,13 +96,17 @@ class EngineOutageMonitor:
         return {state.container_id for state in states if state.state is AttemptState.RUNNING}
 
     def _forget_exits_except(self, container_ids: Set[str]) -> None:
-        """Forget all other unconfirmed exits, and their report overrides."""
-        self._unconfirmed_exits = {
-            key: self._unconfirmed_exits[key]
-            for key in self._unconfirmed_exits.keys() & container_ids
-        }
-        corrected = self._tasks.report_overrides.keys() & container_ids
-        self._tasks.set_report_overrides({key: self._unconfirmed_exits[key] for key in corrected})
+        """Forget all other unconfirmed exits."""
+        exits = self._unconfirmed_exits
+        self._tasks.set_report_overrides({key: exits[key] for key in exits.keys() & container_ids})
+
+    def _report_engine_outage(self) -> None:
+        self._tasks.set_report_overrides(
+            {
+                container_id: _ENGINE_HANGS_OVERRIDE if override is _EXITED_OVERRIDE else override
+                for container_id, override in self._unconfirmed_exits.items()
+            }
+        )
 
     def _complete_pending_stops(self) -> None:
         """End the tasks that were told to stop, so that a singleton can start elsewhere."""

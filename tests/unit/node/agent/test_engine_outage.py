@@ -27,7 +27,9 @@ async def crash_under_hung_engine(rig):
     container_id = (await rig.reached(AttemptState.RUNNING)).container_id
     rig.engine.fall_silent()
     rig.agent.on_process_exited(container_id, may_return=True)
-    return await rig.reason()
+    assert rig.report().health is Health.STARTING, "it must not count as serving meanwhile"
+    await rig.until(lambda: rig.report().health is Health.UNHEALTHY, "the outage is reported")
+    return rig.report()
 
 
 async def test_an_exit_is_reported_and_the_task_restarts_with_the_engine(rig):
