@@ -534,23 +534,26 @@ class Agent:
         """Return whether a singleton was killed because its lease expired."""
         return self.singletons.has_lease_expired(task_id)
 
-    async def wait_for_endpoint_withdrawal(self, service: ServiceKey) -> bool:
+    async def wait_for_endpoint_withdrawal(self, state: TaskState) -> bool:
         """Publish the changes, and wait until clients have stopped using withdrawn endpoints.
 
         That is when the change has reached all nodes and cached DNS answers have expired. Without
-        another ready endpoint clients keep the old one, so nothing is waited for.
+        another ready endpoint clients keep the old one, so nothing is waited for. Nor is it for a
+        task that is still starting: it was stopped because it does not serve, and soon might.
 
         A backup's pause is waited for too: a frozen container cannot run hooks or handle signals.
 
         Returns:
             Whether the service has another ready endpoint.
         """
-        discovery = self._parts.discovery
+        discovery, service = self._parts.discovery, state.slot.service_key
         self._publish_endpoints()
         states = self.tasks.group_by_service().get(service, ())
         await self.pauses.wait_until_thawed(
-            [state.container_id for state in states if state.state is AttemptState.STOPPING]
+            [other.container_id for other in states if other.state is AttemptState.STOPPING]
         )
+        if state.health is Health.STARTING:
+            return has_ready_endpoint(discovery.view().endpoints(service))
         await discovery.wait_until_propagated(service)
         if not has_ready_endpoint(discovery.view().endpoints(service)):
             return False

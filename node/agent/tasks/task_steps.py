@@ -159,7 +159,7 @@ class StepContext(Protocol):
         """Return whether a singleton was killed because its lease expired."""
         ...
 
-    async def wait_for_endpoint_withdrawal(self, service: ServiceKey) -> bool:
+    async def wait_for_endpoint_withdrawal(self, state: TaskState) -> bool:
         """Wait until clients stop using withdrawn endpoints; return whether others remain."""
         ...
 
@@ -640,9 +640,7 @@ class TaskStepExecutor:
             return ContainerStopped()
         has_others = False
         if state.started_unix_s:
-            has_others = await self._context.wait_for_endpoint_withdrawal(
-                work.task.slot.service_key
-            )
+            has_others = await self._context.wait_for_endpoint_withdrawal(state)
         if state.address and decision.cause.is_graceful:
             with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
                 await self._drain(work, container.pid, has_others=has_others)

@@ -427,6 +427,27 @@ async def test_bad_health_is_told_with_what_the_check_said(rig: FakeRig) -> None
         assert reason.startswith("its health check failed: exit code 22: HTTP 502 Bad Gateway")
 
 
+@pytest.mark.parametrize("is_ready", [False, True])
+async def test_only_a_ready_task_waits_for_its_withdrawal(rig, monkeypatch, is_ready):
+    """A starting one could become healthy during the wait, and then stop without a successor."""
+    waits = []
+
+    async def wait_until_propagated(service):
+        waits.append(service)
+
+    monkeypatch.setattr(rig.discovery, "wait_until_propagated", wait_until_propagated)
+    check = None if is_ready else Healthcheck(HealthcheckKind.EXEC, SICK, retries=1000)
+    entries = (an_entry(healthcheck=check),)
+    async with rig.daemon():
+        await rig.assign(a_task(1), entries=entries)
+        assert (await rig.reached(S.RUNNING)).health is (
+            Health.NONE if is_ready else Health.STARTING
+        )
+        await rig.assign(a_task(1, stop=True), entries=entries)
+        await rig.reached(S.STOPPED)
+    assert bool(waits) is is_ready
+
+
 async def test_a_new_restart_rule_ends_what_is_ill_already(rig: FakeRig) -> None:
     """Its health does not change any more, so nothing else would."""
     check = Healthcheck(HealthcheckKind.EXEC, SICK, interval_s=0.05, retries=1)

@@ -39,7 +39,7 @@ class TaskContext(SingleDockerNetwork):
         self.is_blind = False
         self.told: list[str] = []
 
-    async def wait_for_endpoint_withdrawal(self, service: ServiceKey) -> bool:
+    async def wait_for_endpoint_withdrawal(self, state: TaskState) -> bool:
         """Take two seconds."""
         self.told.append("withdrawn")
         await self._clock.sleep(2.0)
