@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import posixpath
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from typing import Final
 
 from dray.cluster.anonymous_volumes import (
     TASK_ID_PREFIX_LENGTH,
@@ -36,6 +38,8 @@ __all__ = [
     "list_anonymous_mount_paths",
     "substitute_anonymous_volumes",
 ]
+
+_ENGINE_VOLUME_NAME: Final = re.compile(r"[0-9a-f]{64}")
 
 
 def list_anonymous_mount_paths(
@@ -109,7 +113,7 @@ def substitute_anonymous_volumes(
 
 
 def build_last_used_labels(
-    container: Container, mount: MountedVolume, known: Volume | None
+    container: Container, mount: MountedVolume, known: Volume | None, work: AttemptSpec | None
 ) -> dict[str, str] | None:
     """Return the labels that a container's volume should have; None: it is a named volume.
 
@@ -117,11 +121,14 @@ def build_last_used_labels(
         container: A container of a task.
         mount: One of its volumes.
         known: That volume, if it has the cluster's label.
+        work: The container's attempt; None: unknown.
     """
     assert container.identity is not None, container
     if known is not None and _parse_volume_key(known) is not None:
         labels = dict(known.labels)
-    elif mount.is_anonymous:  # created by Docker, for a container of an earlier release
+    elif mount.is_anonymous or (work is not None and _is_inherited(mount, work)):
+        # Docker created it for an earlier release. Its labels are replaced in two steps, so an
+        # interruption can remove them after a later container has mounted it by name.
         labels = _build_owner_labels(container.identity, mount.target)
     else:
         return None
@@ -129,6 +136,17 @@ def build_last_used_labels(
     if last_unix_s > (read_last_used_unix_s(known) if known is not None else 0.0):
         labels[LABEL_VOLUME_LAST_USED] = repr(last_unix_s)
     return labels
+
+
+def _is_inherited(mount: MountedVolume, work: AttemptSpec) -> bool:
+    """Return whether a volume has a name from Docker, at a path for which the spec names none."""
+    entry = work.spec_entry
+    if not entry.service_revision:  # a placeholder's mounts are unknown
+        return False
+    named_paths = {
+        posixpath.normpath(m.target) for m in entry.template.container.mounts if m.source
+    }
+    return mount.target not in named_paths and bool(_ENGINE_VOLUME_NAME.fullmatch(mount.name))
 
 
 def _build_owner_labels(identity: ContainerIdentity, target: str) -> dict[str, str]:

@@ -144,15 +144,19 @@ class AnonymousVolumeManager:
         container = await self._runtime.inspect(container_id, seen_within_s=INSPECT_CACHE_MAX_AGE_S)
         if container is not None:
             self._volumes_by_task[work.task.task_id] = TaskVolumes(
-                await self.retain_volumes(container)
+                await self.retain_volumes(container, work)
             )
 
-    async def retain_volumes(self, container: Container) -> dict[str, str]:
+    async def retain_volumes(
+        self, container: Container, work: AttemptSpec | None = None
+    ) -> dict[str, str]:
         """Label a container's anonymous volumes so that they outlive it; return them by path."""
         async with self._lock:
-            return await self._label_volumes(container)
+            return await self._label_volumes(container, work)
 
-    async def _label_volumes(self, container: Container) -> dict[str, str]:
+    async def _label_volumes(
+        self, container: Container, work: AttemptSpec | None = None
+    ) -> dict[str, str]:
         identity = container.identity
         if identity is None or not container.volumes:
             return {}
@@ -166,7 +170,7 @@ class AnonymousVolumeManager:
         names = {}
         for mount in container.volumes:
             known = by_name.get(mount.name)
-            labels = build_last_used_labels(container, mount, known)
+            labels = build_last_used_labels(container, mount, known, work)
             if labels is None:
                 continue
             names[mount.target] = mount.name

@@ -27,6 +27,7 @@ from dray.model import (
 from dray.node.agent.agent import Agent
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.runtime.docker.adapter import DockerRuntime
+from dray.node.runtime.docker.core.added_labels import labelled_volume_name
 from dray.node.runtime.interface import ContainerNetwork
 from tests.lab import BUSYBOX, Host
 from tests.lab.images import Image, image_archive
@@ -179,6 +180,15 @@ async def test_volumes_go_with_their_project_when_nothing_needs_them(rig: Rig, h
         assert await asyncio.to_thread(names) == {"foreign"}
 
 
+def remove_added_labels(host):
+    """Remove the companion volumes that hold the labels of Docker's own anonymous volumes."""
+    for volume in host.docker.volumes.list():
+        if labelled_volume_name(volume.name):
+            for keeper in host.docker.containers.list(all=True, filters={"volume": volume.name}):
+                keeper.remove(force=True)
+            volume.remove()
+
+
 @pytest.mark.parametrize("is_upgraded", [False, True], ids=["new", "of an earlier release"])
 async def test_anonymous_volumes_stay_with_their_slot(rig: Rig, host: Host, is_upgraded) -> None:
     """The image's and the file's keep their data through a crash and a stop; no other is left."""
@@ -212,7 +222,12 @@ async def test_anonymous_volumes_stay_with_their_slot(rig: Rig, host: Host, is_u
         await rig.gone(1)
     async with rig.daemon():
         await rig.assign(replace(a_task(2), slot=a_task(1).slot), entries=(entry,))
-        await wait_for_starts(3, 2)
+        container = await wait_for_starts(3, 2)
+    if is_upgraded:  # as if the daemon had died while it replaced the labels
+        await asyncio.to_thread(remove_added_labels, host)
+    async with rig.daemon():
+        await rig.assign(replace(a_task(2, stop=True), slot=a_task(1).slot), entries=(entry,))
+        assert (await rig.reached(S.STOPPED, 2)).container_id == container.id
     runtime = rig.connect()
     stored = (await runtime.list_storage(with_sizes=False)).volumes
     await runtime.close()
