@@ -83,6 +83,30 @@ def test_a_returning_node_keeps_its_task_and_the_replacement_is_cancelled():
     assert stops(world.plan()) == [(new.task_id, ActionReason.NOT_NEEDED)]
 
 
+@pytest.mark.parametrize(
+    ("state", "health", "stays"),
+    [
+        (AttemptState.PULLING, Health.NONE, False),
+        (AttemptState.STARTING, Health.NONE, True),
+        (AttemptState.RUNNING, Health.STARTING, True),
+        (AttemptState.RUNNING, Health.UNHEALTHY, False),
+        (AttemptState.REJECTED, Health.NONE, False),
+    ],
+)
+def test_a_drain_keeps_a_starting_replacement_while_no_task_serves(state, health, stays):
+    """It could be ready by the time that a stop reaches it. Once it serves, it moves as usual."""
+    world, number, old = settled()
+    world.conditions[number] = NodeCondition.DOWN
+    new = start_successor(world, old)
+    report(world, new, state, health=health)
+    world.drained.add(next(n for n, tasks in world.tasks.items() if new in tasks))
+    assert (world.plan().actions == ()) is stays
+    report(world, new, health=Health.HEALTHY)
+    (move,) = (action for action in world.plan().actions if isinstance(action, MoveTask))
+    assert (move.old_task_id, move.reason) == (new.task_id, ActionReason.NODE_DRAINED)
+    assert move.order is UpdateOrder.START_FIRST
+
+
 def test_after_a_reboot_the_first_task_that_serves_is_kept():
     """Both start; the replacement is ready first."""
     world, number, old = settled()
