@@ -22,7 +22,7 @@ from dray.cli.views.text import (
     rollout_to_json,
 )
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
-from dray.cluster.crash_loops import describe_interruption
+from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
 from dray.model import ONLY_BY_HAND, PublishMode
 from dray.views import Problem, SlotState
 from dray.views.text import pluralize
@@ -254,7 +254,10 @@ class ExplainView:
         if self.reply.job is not None:
             lines += job_lines(self.reply.job)
         elif service is not None and service.is_converged and not (service.problems or pending):
-            lines.append("it runs as it should")
+            has_looped = any(map(_has_crash_looped, self.reply.restarting))
+            lines.append(
+                "it runs again after a crash loop" if has_looped else "it runs as it should"
+            )
         return lines
 
     def table(self) -> Table:
@@ -313,6 +316,11 @@ def _format_replaced_task(task: Task) -> str:
     name, node = f"{task.slot.service}.{task.slot.slot}", task.node_name or "a removed node"
     when = f" at {format_timestamp(task.observed.since_unix_s)}" if task.observed else ""
     return f"an earlier {name} on {node} stopped{when}: {task.reason}"
+
+
+def _has_crash_looped(restarting: RestartExplanation) -> bool:
+    """Return whether a task's current container directly follows a crash loop."""
+    return any(len(item.short_runs_s) >= CRASH_LOOP_MIN_RUNS for item in restarting.attempts[:1])
 
 
 def _restart_lines(restarting: RestartExplanation) -> list[str]:

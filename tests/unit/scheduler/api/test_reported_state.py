@@ -48,7 +48,7 @@ from dray.scheduler.planning.round.failure_events import TaskFailureEvents
 from dray.scheduler.planning.round.replaced_tasks import HISTORY_PER_SLOT_MAX, ReplacedTasks
 from dray.scheduler.planning.round.steps import AssignmentStep, RemoveTaskEdit, StopTaskEdit
 from dray.scheduler.store.core.records import NodeVerdict
-from dray.views import ExplainServiceResponse, ObjectChange, Service
+from dray.views import ExplainServiceResponse, ObjectChange, RestartExplanation, Service
 from tests.builders import (
     CountingIds,
     a_key,
@@ -181,6 +181,20 @@ def test_a_task_is_stable_once_it_outlasts_its_crashes(
     assert worker.service().is_converged is is_converged
     assert (WELL in worker.explain()) is is_converged
     assert worker.ps()["RESTARTS"] == str(len(runs_s))
+
+
+@pytest.mark.parametrize(
+    ("runs_s", "verdict"), [((1,), WELL), ((1, 1, 1), "it runs again after a crash loop")]
+)
+def test_explain_says_when_a_stable_task_follows_a_crash_loop(runs_s, verdict):
+    """It converges after 10 s, when its crashes are still recent."""
+    worker = Worker()
+    worker.crash(*runs_s)
+    worker.now_s += 15
+    report = machine.build_attempt_report(worker.task)
+    restarting = RestartExplanation(worker.task.slot, report.task_id, attempts=(report,))
+    reply = ExplainServiceResponse(service=worker.service(), restarting=(restarting,))
+    assert ExplainView(reply).lines()[-1] == verdict
 
 
 def test_planned_exits_and_reboots_are_no_crashes() -> None:
