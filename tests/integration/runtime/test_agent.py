@@ -184,7 +184,8 @@ def remove_added_labels(host):
     """Remove the companion volumes that hold the labels of Docker's own anonymous volumes."""
     for volume in host.docker.volumes.list():
         if labelled_volume_name(volume.name):
-            for keeper in host.docker.containers.list(all=True, filters={"volume": volume.name}):
+            users = {"volume": volume.name}
+            for keeper in host.docker.containers.list(all=True, filters=users, ignore_removed=True):
                 keeper.remove(force=True)
             volume.remove()
 
