@@ -282,7 +282,8 @@ class _Relay:
                 for part in split_storage_listing(listing):
                     await self._send(storage=to_proto(part, node_pb2.StorageAnswer))
             case OpenRelay(remove_storage=StorageRemoval() as removal):
-                async for result in remove_storage(self._parts.runtime, removal):
+                on_change = self._parts.agent.volumes_changed.notify
+                async for result in remove_storage(self._parts.runtime, removal, on_change):
                     await self._send(removed=to_proto(result, node_pb2.StorageRemoved))
             case OpenRelay(usage=UsageQuery() as asked_usage):
                 history = self._parts.usage_history.query_history(asked_usage)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Final
 
 from dray.node.runtime.interface import Runtime
@@ -22,15 +22,17 @@ def split_storage_listing(listing: StorageAnswer) -> Iterator[StorageAnswer]:
 
 
 async def remove_storage(
-    runtime: Runtime, removal: StorageRemoval
+    runtime: Runtime, removal: StorageRemoval, on_volumes_changed: Callable[[], None]
 ) -> AsyncIterator[StorageRemoved]:
     """Remove the named images and volumes, and yield the result for each."""
-    for names, remove in (
-        (removal.images, runtime.remove_image),
-        (removal.volumes, runtime.remove_volume),
-    ):
-        for name in names:
-            refused = await remove(name)
-            yield StorageRemoved(name, refused.message if refused else "")
+    for name in removal.images:
+        refused = await runtime.remove_image(name)
+        yield StorageRemoved(name, refused.message if refused else "")
+    for name in removal.volumes:
+        try:
+            refused = await runtime.remove_volume(name)
+        finally:  # the engine may have removed it despite an error
+            on_volumes_changed()
+        yield StorageRemoved(name, refused.message if refused else "")
     if removal.build_cache:
         yield StorageRemoved(freed_bytes=await runtime.remove_build_cache())

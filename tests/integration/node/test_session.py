@@ -46,6 +46,7 @@ from dray.node.agent.session.reports import StatusReporter
 from dray.node.agent.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.certificate.files import CertificateStore
+from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.dns.service import NodeDns
 from dray.node.resources.core.usage_history import UsageRecorder
 from dray.node.runtime.interface import PullProgress as Progress
@@ -54,7 +55,7 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Delete, Put
-from dray.views import CopyOptions, ImageFetch, TaskTarget, UsageHistory, UsageQuery
+from dray.views import CopyOptions, ImageFetch, StorageRemoval, TaskTarget, UsageHistory, UsageQuery
 from tests.builders import CLUSTER_ID, a_key, a_record, a_service, a_slot, a_task, task_id
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
@@ -379,6 +380,27 @@ async def test_the_leader_knows_when_anonymous_volumes_were_used(tmp_path, engin
         await until(lambda: any(reported().values()))
         (container,) = engine.containers.values()
         assert reported() == {a_slot(1): container.started_unix_s}
+
+
+async def test_a_removed_volume_is_reported_at_once(tmp_path, engine) -> None:
+    """A service cannot start empty on a node that is believed to have a copy."""
+    engine.volumes["shop_data"] = "local"
+    engine.volume_labels["shop_data"] = ((LABEL_VOLUME_CLUSTER, CLUSTER_ID),)
+    async with (
+        scheduler() as (cluster, address),
+        daemon(tmp_path / "n", engine, (address,)) as node,
+    ):
+        await until(lambda: node.session.connection is not None)
+        node_id = node.session.identity.node_id
+
+        def reported():
+            return cluster.streams.observations.observed().nodes[node_id].volumes
+
+        await until(lambda: "shop_data" in reported())
+        removal = OpenRelay(remove_storage=StorageRemoval(volumes=("shop_data",)))
+        async with cluster.service.relays.open(node_id, removal) as relay:
+            assert [result.problem async for result in relay.output()] == [""]
+        await until(lambda: not reported())
 
 
 async def test_a_copy_reaches_the_engine_when_it_is_complete(tmp_path, engine, monkeypatch) -> None:
