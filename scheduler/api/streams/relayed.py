@@ -71,7 +71,7 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
+from dray.scheduler.store.interface import Committed, Compare, CompareField, Delete, Put, Txn
 from dray.scheduler.volumes.core.mounts import with_mounting_services, with_running_operation
 from dray.scheduler.volumes.core.moves import volume_in_use_error
 from dray.scheduler.volumes.core.operations import check_editable
@@ -292,7 +292,7 @@ class StreamHandlers:
 
         Before the removal it may start empty on the same node; after it, on any node. The pin is
         read from the store, not the mirror: a volume that has just moved has its data elsewhere,
-        and an empty one would replace it.
+        and an empty one would replace it. The planner writes pins too, so a conflict is retried.
         """
         state, store = self._states.current(), self._environment.store
         snapshot, nodes = (
@@ -302,19 +302,20 @@ class StreamHandlers:
         node_id = find_node(snapshot, node).node_id
         for key in [candidate for candidate in snapshot.volume_pins if candidate.volume == name]:
             stored = volume_key(key.project, key.volume)
-            item = (await store.get(stored)).item
-            if item is None:
-                continue
-            pin = decode_as(item, VolumePin)
-            after: VolumePin | None = pin
-            if is_gone:
-                after = pin_after_copy_removed(snapshot, nodes, pin, node_id)
-            elif pin.node_id == node_id:
-                after = dataclasses.replace(pin, is_made=False)
-            if after != pin:
+            while (item := (await store.get(stored)).item) is not None:
+                pin = decode_as(item, VolumePin)
+                after: VolumePin | None = pin
+                if is_gone:
+                    after = pin_after_copy_removed(snapshot, nodes, pin, node_id)
+                elif pin.node_id == node_id:
+                    after = dataclasses.replace(pin, is_made=False)
+                if after == pin:
+                    break
                 unchanged = Compare(stored, CompareField.MOD_REVISION, item.mod_revision)
                 change = Delete(stored) if after is None else Put(stored, encode(after))
-                await store.commit(Txn((unchanged,), (change,), is_safe_to_retry=True))
+                txn = Txn((unchanged,), (change,), is_safe_to_retry=True)
+                if isinstance(await store.commit(txn), Committed):
+                    break
 
     async def _query_node(
         self, node: str, relay_request: OpenRelay, kind: type[_V]

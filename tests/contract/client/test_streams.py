@@ -448,6 +448,28 @@ async def test_services_begin_anew_only_without_the_volume_that_they_use() -> No
         assert decode_as(item, VolumePin) == replace(pin, is_made=False)
 
 
+async def test_a_removal_is_recorded_although_the_planner_writes_the_pin(monkeypatch) -> None:
+    """The planner marks a pin as made while its node still reports the volume."""
+    async with cluster() as made, made.client() as client:
+        relays = await two_running(made, client)
+        relays.scripts[node_id(1)] = [StorageRemoved("data")]
+        stored, store = volume_key("shop", "data"), made.stores[0]
+        pin = VolumePin("shop", "data", node_id(1))
+        await made.write(Put(stored, encode(pin)))
+        rivals, commit = [Put(stored, encode(replace(pin, is_made=True)))], store.commit
+
+        async def commit_after_rival(txn):
+            if rivals and any(compare.key == stored for compare in txn.compares):
+                await made.write(rivals.pop())
+            return await commit(txn)
+
+        monkeypatch.setattr(store, "commit", commit_after_rival)
+        removal = StorageRemoval(volumes=("data",))
+        assert [result.problem async for result in client.remove_storage("n1", removal)] == [""]
+        assert not rivals
+        assert (await made.writer.get(stored)).item is None
+
+
 async def test_the_last_hour_comes_from_the_node_that_is_named() -> None:
     """One of an older version says that it has none."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
