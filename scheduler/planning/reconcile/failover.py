@@ -13,6 +13,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 __all__ = [
     "FAILOVER_DELAY_NOTE_SUFFIX",
     "describe_failover_delays",
+    "find_starting_replacement",
     "is_blocked_by_full_disk",
     "is_blocked_by_unresponsive_engine",
 ]
@@ -55,6 +56,22 @@ def is_blocked_by_full_disk(
     if spec.task.restart.condition is RestartCondition.NONE:
         return attempt.state is AttemptState.RUNNING and bool(attempt.exit_code)
     return attempt.state is not AttemptState.RUNNING or attempt.health is Health.UNHEALTHY
+
+
+def find_starting_replacement(
+    context: PlanningContext, items: list[AssignedTask]
+) -> AssignedTask | None:
+    """Return a slot's replacement of a lost task, if it has its image but does not serve yet."""
+    live = [item for item in items if not item.task.stop]
+    present = [item for item in live if not context.is_given_up(item)]
+    if len(present) != 1 or len(live) == 1:
+        return None
+    attempt = context.latest_attempt(present[0])
+    is_starting = attempt is not None and (
+        attempt.state in (AttemptState.CREATING, AttemptState.STARTING)
+        or (attempt.state is AttemptState.RUNNING and attempt.health is Health.STARTING)
+    )
+    return present[0] if is_starting else None
 
 
 def describe_failover_delays(context: PlanningContext, service: ServiceKey) -> Iterator[str]:

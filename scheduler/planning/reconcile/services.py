@@ -20,7 +20,7 @@ from dray.model import (
     SlotKey,
     UpdateOrder,
 )
-from dray.names import NodeId, TaskId
+from dray.names import NodeId, TaskId, slot_name
 from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,
@@ -38,7 +38,10 @@ from dray.scheduler.planning.reconcile.data.volumes import (
     per_slot_pinnings,
     pinning_volume_keys,
 )
-from dray.scheduler.planning.reconcile.failover import describe_failover_delays
+from dray.scheduler.planning.reconcile.failover import (
+    describe_failover_delays,
+    find_starting_replacement,
+)
 from dray.scheduler.planning.reconcile.global_slots import (
     global_slot_nodes,
     global_stop_reason,
@@ -623,6 +626,22 @@ def _slots_that_must_stay(
     stay = slots_over_budget(context, record.spec.dray.unavailable_max, wanted, held)
     if stay:
         message = f"{len(stay)} of its tasks wait before leaving drained nodes (unavailable_max)"
+        plan.notes.append(StatusNote(service_display_name(key), message))
+    # A stop could reach a starting replacement when it is the only task of its slot that serves.
+    starting = {
+        number: item.node_id
+        for number, items in held.items()
+        if len(items) > 1
+        and (item := find_starting_replacement(context, items))
+        and (context.is_drained(item.node_id) or item.task.task_id in context.departures_by_task)
+    }
+    if starting:
+        stay, first = stay.union(starting), min(starting)
+        message = (
+            f"{slot_name(key.service, first)} replaces a lost task, and leaves "
+            f"{context.node_name(starting[first])} once it serves or fails; only `dray stop` "
+            "stops it sooner"
+        )
         plan.notes.append(StatusNote(service_display_name(key), message))
     if base.has_shared_data and _is_stuck_without_network_mount(context, key, spec, held):
         stay = frozenset(wanted)

@@ -20,7 +20,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, replace
 
-from dray.model import AttemptState, Health, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
+from dray.model import AttemptState, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
 from dray.names import NodeId
 from dray.scheduler.planning.placement.constraints.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import (
@@ -172,8 +172,6 @@ def plan_slot(
     ends = [end for item in leaving for end in _finish_stop(context, slot, item, live)]
     if not live:
         return ends, _create_task_if_allowed(context, slot, leaving)
-    if _is_failover_finishing(context, live):
-        slot = replace(slot, may_leave_node=False)
     live.sort(key=lambda item: _task_retention_rank(context, slot, item), reverse=True)  # stable
     keep, *others = live
     standbys = _choose_standby_tasks(context, slot, keep, others)
@@ -267,21 +265,6 @@ def _is_exited_old_task(context: PlanningContext, slot: DesiredSlot, item: Assig
         _needs_new_revision(context, slot, item)
         and context.has_reported_final_exit(item)
         and not context.is_given_up(item)
-    )
-
-
-def _is_failover_finishing(context: PlanningContext, live: list[AssignedTask]) -> bool:
-    """Return whether the replacement of a lost task has its image, and is about to serve or fail.
-
-    It leaves its node only afterwards: a stop could reach it when it already serves.
-    """
-    present = [item for item in live if not context.is_given_up(item)]
-    if len(present) != 1 or len(live) == 1:
-        return False
-    attempt = context.latest_attempt(present[0])
-    return attempt is not None and (
-        attempt.state in (AttemptState.CREATING, AttemptState.STARTING)
-        or (attempt.state is AttemptState.RUNNING and attempt.health is Health.STARTING)
     )
 
 

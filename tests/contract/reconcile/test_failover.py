@@ -100,7 +100,9 @@ def test_a_drain_keeps_a_starting_replacement_while_no_task_serves(state, health
     new = start_successor(world, old)
     report(world, new, state, health=health)
     world.drained.add(next(n for n, tasks in world.tasks.items() if new in tasks))
-    assert (world.plan().actions == ()) is stays
+    plan = world.plan()
+    assert (plan.actions == ()) is stays
+    assert any("once it serves or fails" in note.message for note in plan.notes) is stays
     report(world, new, health=Health.HEALTHY)
     (move,) = (action for action in world.plan().actions if isinstance(action, MoveTask))
     assert (move.old_task_id, move.reason) == (new.task_id, ActionReason.NODE_DRAINED)
