@@ -8,7 +8,7 @@ assignments each time, so a partly committed step is ordinary input to the next 
   is healthy or has failed; the next one begins `delay_s` later. Without a delay, the next slot
   starts as soon as any slot is done, without waiting for the slowest of the batch.
 - A task without a health check serves as soon as it starts, which proves nothing. So the first
-  batch must outlive `monitor_s` before another one begins.
+  batch must outlive `monitor_s` before another one begins, and still serve then.
 - Slots that are broken and use up the disruption budget go first: the others wait for them.
 - A new task that fails within `monitor_s` after its batch settled counts as a failure. When more
   than `failure_ratio_max` of all slots have failed: PAUSE stops the rollout, CONTINUE ignores it,
@@ -325,15 +325,18 @@ def _advance_batches(
         default=0.0,
     )
     watched = [number for batch in batches for number in batch.slots]
+    is_in_doubt = _is_proof_in_doubt(verdict, batches, slots)
     if 0.0 < proven_at <= now_unix_s and verdict.state is RolloutState.RUNNING:
-        is_held |= _awaits_proof(verdict, slots) and not confirm(watched, proven_at)
-        verdict = verdict if is_held else replace(verdict, is_proven=True)
+        is_held |= (is_in_doubt or _awaits_proof(verdict, slots)) and not confirm(
+            watched, proven_at
+        )
+        verdict = verdict if is_held or is_in_doubt else replace(verdict, is_proven=True)
     is_repair = bool(remaining) and slots[remaining[0]].needs_repair
     if remaining and (is_settled or is_repair or not policy.delay_s):
         due = settled + (policy.delay_s if batches else 0.0)
         if batches and _awaits_proof(verdict, slots):
             due = max(due, proven_at or now_unix_s + policy.monitor_s)
-        if is_held:
+        if is_held or (is_in_doubt and not is_repair):
             pass  # the next step comes when the wait is over
         elif now_unix_s >= due:
             busy = _count_slots_being_replaced(verdict, batches, slots, is_repair=is_repair)
@@ -348,7 +351,7 @@ def _advance_batches(
         due = settled + policy.monitor_s
         if now_unix_s < due:
             wake_at = due
-        elif confirm(watched, due):
+        elif confirm(watched, due) and not is_in_doubt:
             return RolloutStep(_finish_rollout(verdict), target)
     elif verdict.state is RolloutState.ROLLING_BACK:  # nothing had to be restored
         return RolloutStep(_finish_rollout(verdict), target)
@@ -365,8 +368,25 @@ def _advance_batches(
 
 def _awaits_proof(verdict: RolloutVerdict, slots: Mapping[int, SlotRolloutStatus]) -> bool:
     """Return whether only time can still show that the new revision works."""
-    is_proven = verdict.is_proven or verdict.state is RolloutState.ROLLING_BACK or verdict.canary
-    return not is_proven and any(view.lacks_health_check for view in slots.values())
+    return _needs_proof(verdict) and any(view.lacks_health_check for view in slots.values())
+
+
+def _is_proof_in_doubt(
+    verdict: RolloutVerdict, batches: Iterable[RolloutBatch], slots: Mapping[int, SlotRolloutStatus]
+) -> bool:
+    """Return whether a task of an unproven revision has served, but neither does so nor has failed.
+
+    Its process has exited and the exit code is not known yet, or this leader has no report of it.
+    """
+    served = {number for batch in batches if batch.settled_unix_s for number in batch.slots}
+    return _needs_proof(verdict) and any(
+        slots[number].has_new_task and not slots[number].is_new_task_healthy
+        for number in served.intersection(slots).difference(verdict.failed_slots)
+    )
+
+
+def _needs_proof(verdict: RolloutVerdict) -> bool:
+    return not (verdict.is_proven or verdict.state is RolloutState.ROLLING_BACK or verdict.canary)
 
 
 def _merge_oldest_batches(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ...]:

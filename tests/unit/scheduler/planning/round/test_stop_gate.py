@@ -297,6 +297,31 @@ def test_the_budget_limits_a_parallel_update():
     assert cluster.kept() == [2, 3]
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("is_reported", [True, False], ids=["exited", "new leader"])
+def test_a_first_task_that_no_longer_serves_proves_nothing(replicas, is_reported):
+    """Until the engine confirms an exit, a node reports the task's health as starting."""
+    cluster = Cluster(a_service(replicas=replicas))
+    cluster.health = Health.NONE
+    cluster.update(a_service(replicas=replicas, image="web:2"))
+    cluster.confirm_images(2)
+    cluster.run()
+    if is_reported:
+        cluster.health = Health.STARTING
+    else:
+        cluster.unreported = {task.task_id for task in cluster.tasks()}
+    for _ in range(2):
+        cluster.run()
+        assert cluster.kept() == [2][: replicas - 1]
+        assert cluster.snapshot.rollouts[a_key()].state is RolloutState.RUNNING
+        cluster.now_s += 10
+    cluster.health, cluster.unreported = Health.NONE, set()
+    for _ in range(2):
+        cluster.run()
+        cluster.now_s += 10
+    assert cluster.snapshot.rollouts[a_key()].state is RolloutState.COMPLETED
+
+
 def test_without_a_health_check_only_the_first_task_must_outlive_the_monitor():
     """The others follow without a pause."""
     cluster = Cluster(a_service(replicas=3))
