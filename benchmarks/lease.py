@@ -40,7 +40,7 @@ from dray.addresses import HostPort
 from dray.client import Client, ClientLimits, Write
 from dray.errors import DrayError
 from dray.model import ProjectSpec
-from dray.scheduler.api.writes.core.rules.checks import REPLICAS_MAX
+from dray.scheduler.commands.core.rules.checks import REPLICAS_MAX
 from dray.views import WatchKind
 from tests.lab.etcd import EtcdCluster
 from tests.scheduler_process import SchedulerProcess, Schedulers, init_cluster

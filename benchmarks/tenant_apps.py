@@ -20,8 +20,8 @@ from dray.errors import DrayError
 from dray.files import DiskFiles
 from dray.names import RequestId
 from dray.scheduler.access.core.policy.fields import find_needs
-from dray.scheduler.api.writes.core.draft import WriteContext
-from dray.scheduler.api.writes.core.projects import ApplyRequest, apply_project
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
 from dray.views import Role, User
 from tests.builders import a_snapshot, an_id
 

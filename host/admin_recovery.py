@@ -27,7 +27,7 @@ async def create_admin_token(layout: HostLayout) -> tuple[HostPort, str]:
         raise FailedPrecondition(
             "this host is not a manager", hint="run `sudo dray recover-admin` on a manager"
         )
-    from dray.scheduler.access.admin_recovery import store_recovery_token
+    from dray.scheduler.setup.admin_recovery import store_recovery_token
     from dray.scheduler.store.etcd import EtcdStore
 
     tls = await asyncio.to_thread(layout.etcd_tls_files.read)

@@ -50,7 +50,7 @@ from dray.utils.atomic_files import write_file
 from dray.views import ManagerKeys, TokenKind
 
 if TYPE_CHECKING:
-    from dray.scheduler.bootstrap import BootstrappedCluster
+    from dray.scheduler.setup.bootstrap import BootstrappedCluster
 
 __all__ = ["ADMIN_USER_NAME", "CreatedCluster", "HostOptions", "HostSetup", "JoinedNode"]
 
@@ -125,7 +125,7 @@ class HostSetup:
             FailedPrecondition: Preflight checks failed; the message lists all problems.
             DrayError: A step failed; the command can be retried.
         """
-        from dray.scheduler import bootstrap, init
+        from dray.scheduler.setup import bootstrap, init
 
         steps = self._steps
         address = await steps.resolve_advertise_address(options)
@@ -185,7 +185,7 @@ class HostSetup:
             FailedPrecondition: Preflight checks failed, or a scheduler does not stop.
             DrayError: A step failed. The cluster is unchanged, or the command can be retried.
         """
-        from dray.scheduler import etcd_migration as migration
+        from dray.scheduler.setup import etcd_migration as migration
 
         steps = self._steps
         steps.is_existing_member = True

@@ -11,7 +11,7 @@ from dray.clock import SystemClock
 from dray.daemon.heaps import limit_heaps, trim_heaps
 from dray.daemon.log import configure_logging, get_logger
 from dray.daemon.tasks import run_until_signal
-from dray.scheduler.gc_tuning import tune_gc
+from dray.scheduler.leader.gc_tuning import tune_gc
 from dray.scheduler.settings import SchedulerSettings
 from dray.utils.priority import raise_daemon_priority
 

@@ -29,55 +29,58 @@ from dray.errors import DrayError, NotFound
 from dray.machine.etcd_disk import full_etcd_disk
 from dray.model import ClusterRecord, ContentRef, ServiceKey
 from dray.names import RandomIds
-from dray.scheduler.absent_managers import (
+from dray.scheduler.access.callers import Authenticator
+from dray.scheduler.access.certificates import CertificateIssuer
+from dray.scheduler.access.etcd_certificates import EtcdCertificateSync, stop_etcd
+from dray.scheduler.access.secrets_keys import SecretsKeySync
+from dray.scheduler.api.managers import ManagerService, compare_generations
+from dray.scheduler.api.service import SERVICE_NAME, ClusterService
+from dray.scheduler.features.autoscaling.feature import ScalingLoop
+from dray.scheduler.features.cluster.network_encryption import run_encryption_changes
+from dray.scheduler.features.cluster_backups.feature import BackupConfig, DailyBackups
+from dray.scheduler.features.credentials.reencryption import reencrypt_secrets
+from dray.scheduler.features.images.cleanup import ImageCleanup
+from dray.scheduler.features.images.redundancy import ImageRedundancy
+from dray.scheduler.features.ingress.certificates import CertificateIssuer as IngressCertificates
+from dray.scheduler.features.ingress.certificates import IssuerDependencies
+from dray.scheduler.features.ingress.config_push import proxy_nodes, push_proxy_configs
+from dray.scheduler.features.ingress.dns_records import DnsRecords
+from dray.scheduler.features.monitoring.feature import MonitoringService
+from dray.scheduler.features.rebalancing.loop import RebalancingLoop
+from dray.scheduler.features.rebalancing.on_scale_hook import OnScaleHook
+from dray.scheduler.features.sync.feature import run_syncs
+from dray.scheduler.features.sync.worker import SyncContext
+from dray.scheduler.features.upgrades.loop import UpgradeLoop
+from dray.scheduler.leader.cleanup import run_cleanup_loop
+from dray.scheduler.leader.compaction import run_compaction_loop
+from dray.scheduler.leader.election.absent_managers import (
     COMPARE_TIMEOUT_S,
     GenerationCheckDependencies,
     GenerationChecker,
     wait_for_local_address,
     wait_while_superseded,
 )
-from dray.scheduler.access.callers import Authenticator
-from dray.scheduler.access.certificates import CertificateIssuer
-from dray.scheduler.access.etcd_certificates import EtcdCertificateSync, stop_etcd
-from dray.scheduler.access.secrets_keys import SecretsKeySync
-from dray.scheduler.api.context import ApiEnvironment
-from dray.scheduler.api.core.sealing import NO_SEALER, Sealer, read_keys
-from dray.scheduler.api.managers import ManagerService, compare_generations
-from dray.scheduler.api.service import SERVICE_NAME, ClusterService
-from dray.scheduler.backups.daily import BackupConfig, DailyBackups
-from dray.scheduler.gc_tuning import unfreeze_all
-from dray.scheduler.ingress.certificates import CertificateIssuer as IngressCertificates
-from dray.scheduler.ingress.certificates import IssuerDependencies
-from dray.scheduler.ingress.config_push import proxy_nodes, push_proxy_configs
-from dray.scheduler.ingress.dns_records import DnsRecords
-from dray.scheduler.leader.cleanup import run_cleanup_loop
-from dray.scheduler.leader.compaction import run_compaction_loop
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.lease_keeper import RENEWAL_LATE_AFTER_TTL_FRACTION, LeaseKeeper
 from dray.scheduler.leader.election.prober import watch_leader
 from dray.scheduler.leader.election.sole_lease import SoleLease
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
-from dray.scheduler.leader.image_cleanup import ImageCleanup
-from dray.scheduler.leader.image_redundancy import ImageRedundancy
+from dray.scheduler.leader.gc_tuning import unfreeze_all
 from dray.scheduler.leader.leadership import SchedulerLeadership
-from dray.scheduler.leader.network_encryption import run_encryption_changes
-from dray.scheduler.leader.on_scale_hook import OnScaleHook
-from dray.scheduler.leader.rebalancing import RebalancingLoop
-from dray.scheduler.leader.reencryption import reencrypt_secrets
 from dray.scheduler.leader.round import SchedulingLoop
-from dray.scheduler.leader.scaling import ScalingLoop
 from dray.scheduler.leader.successor_images import SuccessorImages
 from dray.scheduler.metrics import Metrics
-from dray.scheduler.monitoring.service import MonitoringService
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.placement.columns import arrays
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.settings import SchedulerSettings
+from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import CA_KEY, content_key
 from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord
+from dray.scheduler.store.core.sealing import NO_SEALER, Sealer, read_keys
 from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore, EtcdTimeouts
 from dray.scheduler.store.etcd.member_sync import (
     are_all_members_healthy,
@@ -88,9 +91,6 @@ from dray.scheduler.store.etcd.members import EtcdMembershipClient
 from dray.scheduler.store.etcd.space_recovery import run_space_recovery
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import StoreCache
-from dray.scheduler.sync.loop import run_syncs
-from dray.scheduler.sync.worker import SyncContext
-from dray.scheduler.upgrades.loop import UpgradeLoop
 from dray.tls import (
     Tls,
     TlsFiles,
@@ -633,7 +633,7 @@ class Server:
     def _add_webhooks(self, supervisor: LoopSupervisor) -> None:
         """Add the server for the webhooks of syncs, if it has an address."""
         if (address := self._settings.sync_webhook_listen) is not None:
-            from dray.scheduler.sync.webhooks import WebhookServer
+            from dray.scheduler.features.sync.webhooks import WebhookServer
 
             assert self._api is not None
             supervisor.add(

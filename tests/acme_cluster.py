@@ -14,10 +14,10 @@ from dray.client import Client
 from dray.cluster.ingress import IMAGE, Acme, proxy_project
 from dray.daemon.log import get_logger
 from dray.model import IngressRoute, ServiceExtensions, StoreRevision
-from dray.scheduler.ingress import challenge_probe
-from dray.scheduler.ingress.certificates import CertificateIssuer, IssuerDependencies
-from dray.scheduler.ingress.dns_records import DnsRecords
-from dray.scheduler.ingress.pem import jwk_thumbprint, load_private_key
+from dray.scheduler.features.ingress import challenge_probe
+from dray.scheduler.features.ingress.certificates import CertificateIssuer, IssuerDependencies
+from dray.scheduler.features.ingress.dns_records import DnsRecords
+from dray.scheduler.features.ingress.pem import jwk_thumbprint, load_private_key
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import LEADER_KEY, content_key

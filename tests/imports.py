@@ -55,19 +55,25 @@ class Contract:
 
 @dataclass(frozen=True, slots=True)
 class Layers:
-    """The contract that no program imports one above it or beside it.
+    """The contract that no part imports one above it or beside it.
 
     Attributes:
-        layers: The programs of each layer, top down.
+        layers: The parts of each layer, top down.
+        package: The package of which they are all the children; empty: they are the programs.
     """
 
-    layers: tuple[tuple[str, ...], ...]
+    layers: list[list[str]]
+    package: str = ""
 
     def ini(self, number: int) -> str:
         """Return the contract as a section of an import-linter file."""
-        lines = [f"[importlinter:contract:{number}]", "name = the programs import only downwards"]
+        parts = f"parts of {self.package}" if self.package else "programs"
+        lines = [f"[importlinter:contract:{number}]", f"name = the {parts} import only downwards"]
         lines += ["type = layers", "layers ="]
-        lines += [f"    {' | '.join(layer)}" for layer in self.layers]
+        form = "({})" if self.package else "{}"  # in parentheses, a part need not exist
+        lines += [f"    {' | '.join(map(form.format, layer))}" for layer in self.layers]
+        if self.package:
+            lines += ["containers =", f"    {self.package}", "exhaustive = true"]
         return "\n".join(lines) + "\n"
 
 
@@ -141,8 +147,9 @@ def contracts(modules: list[str], table: dict[str, Any]) -> list[Contract | Laye
         bridges = tuple(f"dray.** -> {daemon}.**" for daemon in daemons if is_above_daemons)
         name = f"{root} runs without other extras"
         found.append(Contract(name, inside, tuple(absent), bridges=bridges))
-    layers = Layers(tuple(map(tuple, table["layers"])))
-    return [*(contract for contract in found if contract.sources and contract.forbidden), layers]
+    layers = [Layers(table["layers"])]
+    layers += [Layers(rows, name) for name, rows in table["inner_layers"].items() if name in exists]
+    return [*(contract for contract in found if contract.sources and contract.forbidden), *layers]
 
 
 def find_cycle() -> list[str]:

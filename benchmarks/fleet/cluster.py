@@ -33,8 +33,8 @@ from dray.host.store.settings import build_etcd_options, client_url, peer_url
 from dray.host.supervision.daemons import list_daemons
 from dray.names import id_text
 from dray.node.agent.disk.data_directory import DataDirectory
-from dray.scheduler.bootstrap import bootstrap_cluster
-from dray.scheduler.init import IpRanges
+from dray.scheduler.setup.bootstrap import bootstrap_cluster
+from dray.scheduler.setup.init import IpRanges
 from dray.tls import Tls
 from dray.views import TokenKind
 

@@ -41,13 +41,13 @@ class Group(NamedTuple):
 GROUPS: Final = {
     "leases": Group(
         (
-            "scheduler/volumes/core/leases.py",
+            "scheduler/features/volumes/core/leases.py",
             "node/fence/core.py",
             "scheduler/nodes/core/singleton_leases.py",
             "node/agent/core/leases.py",
         ),
         (
-            "unit/scheduler/volumes/test_*.py",
+            "unit/scheduler/features/volumes/test_*.py",
             "unit/node/fence",
             "unit/scheduler/nodes/test_grants.py",
             "unit/scheduler/nodes/test_*lease*.py",
@@ -57,43 +57,46 @@ GROUPS: Final = {
         ),
     ),
     "permissions": Group(
-        tuple(
-            f"scheduler/access/core/{name}.py"
-            for name in (
-                *("permissions", "lost_rights", "task_rights"),
-                *("visibility", "deploy_keys", "oidc_rules"),
-            )
+        (
+            *(
+                f"scheduler/access/core/{name}.py"
+                for name in ("permissions", "*_rights", "visibility", "deploy_keys")
+            ),
+            "scheduler/features/credentials/core/oidc_rules.py",
         ),
         tuple(
-            f"unit/scheduler/access/test_{name}.py"
+            f"unit/scheduler/**/test_{name}.py"
             for name in ("permissions", "*_rights", "visibility", "deploy_keys", "oidc_*")
         ),
     ),
     "upgrades": Group(
-        ("scheduler/upgrades/core/*.py", "host/upgrade/core.py"),
-        ("unit/scheduler/upgrades", "unit/host/test_upgrade_*.py", "property/test_upgrades.py"),
+        ("scheduler/features/upgrades/core/*.py", "host/upgrade/core.py"),
+        (
+            "unit/scheduler/features/upgrades",
+            "unit/host/test_upgrade_*.py",
+            "property/test_upgrades.py",
+        ),
     ),
     "volumes": Group(
         (
-            "scheduler/volumes/core/**/*.py",
-            "scheduler/volumes/backups/core/**/*.py",
+            "scheduler/features/volumes/core/**/*.py",
+            "scheduler/features/volumes/backups/core/**/*.py",
             "scheduler/planning/reconcile/data/users.py",
             "scheduler/planning/reconcile/data/succession.py",
             "scheduler/planning/reconcile/data/database_servers.py",
             "scheduler/planning/reconcile/data/reverts.py",
-            "scheduler/api/writes/core/rules/writers.py",
-            "scheduler/api/writes/core/rules/renamed_volumes.py",
-            "scheduler/problems/core/operations.py",
-            "scheduler/problems/core/databases.py",
+            "scheduler/commands/core/rules/writers.py",
+            "scheduler/commands/core/rules/renamed_volumes.py",
+            "scheduler/planning/replication/*.py",
             "scheduler/nodes/core/hosts.py",
             "dray/cluster/backup_sizes.py",
             "dray/cluster/backup_instances.py",
         ),
         (
-            "unit/scheduler/volumes",
-            "unit/scheduler/api/test_volume_*.py",
-            "unit/scheduler/api/test_ownership.py",
-            "unit/scheduler/api/test_one_writer*.py",
+            "unit/scheduler/features/volumes",
+            "unit/scheduler/commands/test_volume_*.py",
+            "unit/scheduler/commands/test_ownership.py",
+            "unit/scheduler/commands/test_one_writer*.py",
             "unit/scheduler/nodes/test_hosts.py",
             "unit/scheduler/planning/**/test_succession*.py",
             "unit/scheduler/planning/**/test_*data*.py",

@@ -84,9 +84,8 @@ def create_etcd_from_database(
 def _increment_generation(
     layout: HostLayout, name: str, address: str, above: int, is_new_instance: bool
 ) -> int:
-    from dray.scheduler.init import forget_schedulers, increment_generation
+    from dray.scheduler.setup.init import forget_schedulers, increment_generation, record_instance
     from dray.scheduler.store.etcd import EtcdStore
-    from dray.scheduler.volumes.backups.instance import record_instance
 
     tls = layout.etcd_tls_files.read()
 

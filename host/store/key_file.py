@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from dray.scheduler.api.core import sealing
+from dray.scheduler.store.core import sealing
 
 __all__ = ["read_key_file"]
 

@@ -21,13 +21,13 @@ from dray.clock import Clock
 from dray.errors import FailedPrecondition, Unavailable
 from dray.names import SchedulerId
 from dray.scheduler.access.core.ca_rotation import active_cas
-from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     DeployKeyRecord,
     SigningKey,
     TokenRecord,
 )
+from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls
 

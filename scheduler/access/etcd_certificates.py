@@ -40,8 +40,8 @@ from dray.scheduler.access.core.etcd_ca_rotation import (
     etcd_ca_ids,
     is_next_to_restart,
 )
-from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.records import AuthorityRecord
+from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import StoreCache
 from dray.scheduler.store.registration import update_scheduler_record

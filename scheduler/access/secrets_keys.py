@@ -13,10 +13,10 @@ from dray.errors import DrayError, Unavailable
 from dray.model import StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.access.core.secrets_keys import resolve_keys
-from dray.scheduler.api.core.sealing import Sealer
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import SEALING_KEYS_KEY
 from dray.scheduler.store.core.records import SealingRecord
+from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.utils.atomic_files import write_file

@@ -49,17 +49,17 @@ from dray.scheduler.access.core.lost_rights import has_lost_rights
 from dray.scheduler.access.core.permissions import Caller, authorize
 from dray.scheduler.access.stream_guard import guard_stream
 from dray.scheduler.api.audit import extract_request_fields, extract_task_fields
-from dray.scheduler.api.context import (
+from dray.scheduler.api.response_filter import filter_errors, filter_response
+from dray.scheduler.nodes.relays import RELAY_TENANT
+from dray.scheduler.nodes.roles import scheduler_hosts
+from dray.scheduler.state.core.etcd_servers import etcd_disk_full_message
+from dray.scheduler.state.core.interfaces import LeaderInfo
+from dray.scheduler.state.environment import (
     ApiEnvironment,
     HandlerResult,
     StateProvider,
     response_header,
 )
-from dray.scheduler.api.core.etcd_servers import etcd_disk_full_message
-from dray.scheduler.api.core.interfaces import LeaderInfo
-from dray.scheduler.api.response_filter import filter_errors, filter_response
-from dray.scheduler.nodes.relays import RELAY_TENANT
-from dray.scheduler.nodes.roles import scheduler_hosts
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role
 

@@ -12,31 +12,32 @@ from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
 from dray.api.v1 import cluster_pb2
-from dray.scheduler.api.admission import MembershipHandlers
-from dray.scheduler.api.alerts import AlertService
-from dray.scheduler.api.ca_handlers import CaHandlers
 from dray.scheduler.api.calls import ChannelFactory, RpcMiddleware, UnaryRpc, send_response_headers
-from dray.scheduler.api.certificate_renewal import renew_ingress_certificates
-from dray.scheduler.api.compose.deployer import ComposeDeployer
-from dray.scheduler.api.compose.handler import apply_compose
-from dray.scheduler.api.context import ApiEnvironment, StateProvider
-from dray.scheduler.api.deploy_keys import DeployKeyHandlers
-from dray.scheduler.api.large_projects import LargeProjectHandlers
-from dray.scheduler.api.reads.explain import ExplainHandler
-from dray.scheduler.api.reads.handlers import ReadHandlers
-from dray.scheduler.api.reads.ingress import IngressHandler
-from dray.scheduler.api.reads.jobs import list_jobs
-from dray.scheduler.api.reads.node_queries import FORWARDED_QUERY_TIMEOUT_S, NodeQueryHandlers
-from dray.scheduler.api.reads.preview import DryRunPlanner
-from dray.scheduler.api.rebalancing import RebalancingHandlers
-from dray.scheduler.api.secrets_keys import SecretsKeyHandlers
-from dray.scheduler.api.streams.relayed import StreamHandlers
-from dray.scheduler.api.streams.watch import WatchHandler
-from dray.scheduler.api.syncs import SyncHandlers
-from dray.scheduler.api.upgrades import UpgradeService
-from dray.scheduler.api.writes.commit import Committer
-from dray.scheduler.api.writes.handlers import WriteHandlers
-from dray.scheduler.volumes.api.service import VolumeService
+from dray.scheduler.commands.commit import Committer
+from dray.scheduler.commands.preview import DryRunPlanner
+from dray.scheduler.commands.writer import WriteHandlers
+from dray.scheduler.features.alerts.feature import AlertService
+from dray.scheduler.features.cluster.node_queries import (
+    FORWARDED_QUERY_TIMEOUT_S,
+    NodeQueryHandlers,
+)
+from dray.scheduler.features.cluster.watch import WatchHandler
+from dray.scheduler.features.containers.relayed import StreamHandlers
+from dray.scheduler.features.credentials.deploy_keys import DeployKeyHandlers
+from dray.scheduler.features.credentials.membership import MembershipHandlers
+from dray.scheduler.features.credentials.rotation import CaHandlers, SecretsKeyHandlers
+from dray.scheduler.features.ingress.feature import IngressHandler, renew_ingress_certificates
+from dray.scheduler.features.projects.compose.deployer import ComposeDeployer
+from dray.scheduler.features.projects.compose.handler import apply_compose
+from dray.scheduler.features.projects.explain import ExplainHandler
+from dray.scheduler.features.projects.jobs import list_jobs
+from dray.scheduler.features.projects.large_projects import LargeProjectHandlers
+from dray.scheduler.features.projects.reads import ReadHandlers
+from dray.scheduler.features.rebalancing.feature import RebalancingHandlers
+from dray.scheduler.features.sync.handlers import SyncHandlers
+from dray.scheduler.features.upgrades.feature import UpgradeService
+from dray.scheduler.features.volumes.feature import VolumeService
+from dray.scheduler.state.environment import ApiEnvironment, StateProvider
 
 __all__ = ["SERVICE_NAME", "ClusterService"]
 

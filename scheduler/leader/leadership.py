@@ -10,9 +10,9 @@ from dray.addresses import parse_host_port
 from dray.errors import InvalidRequest, NotLeader
 from dray.model import Epoch, NodeCondition, ServiceKey, SlotKey, StoreRevision
 from dray.names import NodeId, SchedulerId, TaskId
-from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.reconcile import TaskIndex
+from dray.scheduler.state.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus, ServiceScaling, Task
 

@@ -24,13 +24,6 @@ from dray.model import Assignment, ServiceKey, SlotKey, StoreRevision
 from dray.names import IdFactory
 from dray.retry import Backoff
 from dray.scheduler.access.core.admin_recovery import list_recovery_events
-from dray.scheduler.api.core.events import (
-    EVENT_DRAFTS_MAX,
-    EventDraft,
-    desired_state_events,
-    event_puts,
-    limit_drafts,
-)
 from dray.scheduler.leader.dispatch import Dispatcher
 from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.metrics import Metrics
@@ -76,6 +69,13 @@ from dray.scheduler.planning.round.transactions import (
     operation_batches,
     step_batches,
     verdict_batches,
+)
+from dray.scheduler.store.core.events import (
+    EVENT_DRAFTS_MAX,
+    EventDraft,
+    desired_state_events,
+    event_puts,
+    limit_drafts,
 )
 from dray.scheduler.store.core.keys import LEADER_KEY, assignment_key
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin

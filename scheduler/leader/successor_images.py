@@ -19,14 +19,14 @@ from dray.errors import (
 from dray.images import DISK_FULL_KEY, abbreviate_digests, is_sent, reference_for_copied_image
 from dray.model import NodeCondition, PullPolicy, ServiceKey, ServiceRecord
 from dray.names import NodeId
-from dray.scheduler.api.contents import ProjectContentStore
-from dray.scheduler.api.context import ApiEnvironment
+from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.leader.successor_ports import find_port_conflict
 from dray.scheduler.nodes.core.image_sources import list_image_sources
 from dray.scheduler.nodes.image_copies import ImageCopier
+from dray.scheduler.nodes.image_pulls import ImagePuller
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
-from dray.scheduler.volumes.core.groups import ServiceImage
-from dray.scheduler.volumes.images import ImagePuller
+from dray.scheduler.planning.replication.groups import ServiceImage
+from dray.scheduler.state.environment import ApiEnvironment
 from dray.views import ImageIdentity, ImageLayers, ImageLookup
 
 __all__ = ["SuccessorImages"]

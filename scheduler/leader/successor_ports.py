@@ -10,7 +10,7 @@ from dray.cluster.port_reports import PortQuery
 from dray.errors import DrayError, ErrorCode
 from dray.model import NetworkMode, PublishedPort, PublishMode, ServiceRecord
 from dray.names import NodeId
-from dray.scheduler.api.core.interfaces import RelayBroker
+from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["find_port_conflict"]

@@ -10,7 +10,7 @@ from typing import Final
 from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError, ErrorCode, NotFound, PeerMisbehaved, Unavailable
 from dray.names import NodeId
-from dray.scheduler.api.core.interfaces import Relay, RelayBroker
+from dray.scheduler.state.core.interfaces import Relay, RelayBroker
 from dray.views import ImageLookup
 
 __all__ = ["ImageCopier"]

@@ -23,8 +23,8 @@ from dray.cluster.replication import ReplicaCommand, ReplicaReport
 from dray.convert import error_from_proto, from_proto, to_proto
 from dray.errors import PermissionDenied, ResourceExhausted, Unavailable
 from dray.names import ID_BYTES, NodeId, id_text
-from dray.scheduler.api.core.interfaces import RelayInput, RelayOutput
 from dray.scheduler.nodes.streams import NodeStreams
+from dray.scheduler.state.core.interfaces import RelayInput, RelayOutput
 from dray.views import (
     DnsAnswer,
     ExecOutput,

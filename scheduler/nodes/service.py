@@ -46,7 +46,6 @@ from dray.names import NodeId, SchedulerId, TaskId, id_bytes, id_text
 from dray.scheduler.access.callers import Authenticator, read_peer_host
 from dray.scheduler.access.core.ca_rotation import active_cas, ca_id_of
 from dray.scheduler.access.stream_guard import guard_stream
-from dray.scheduler.api.core.interfaces import Leadership
 from dray.scheduler.nodes.core.admission import (
     Registration,
     check_cluster_id,
@@ -65,6 +64,7 @@ from dray.scheduler.nodes.relays import RELAY_OPEN_TIMEOUT_S, NodeRelayBroker
 from dray.scheduler.nodes.roles import sync_node_roles
 from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
 from dray.scheduler.planning.catch import call_catching_errors
+from dray.scheduler.state.core.interfaces import Leadership
 from dray.scheduler.store.core.keys import removed_node_key
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.snapshot import Snapshot

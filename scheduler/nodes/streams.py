@@ -39,8 +39,7 @@ from dray.daemon.tasks import wait_for_first
 from dray.errors import Unavailable
 from dray.model import Epoch
 from dray.names import NodeId, TaskId
-from dray.scheduler.nodes.core.condition_messages import describe_disconnected_node
-from dray.scheduler.nodes.core.observations import ConditionChange, Observations
+from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.outbox import Outbox
 from dray.scheduler.nodes.core.sessions import (
     TICK_INTERVAL_S,
@@ -58,8 +57,10 @@ from dray.scheduler.nodes.core.sessions import (
     StreamOpened,
     TimerTicked,
 )
-from dray.scheduler.nodes.core.traffic import TrafficRates
 from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
+from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
+from dray.scheduler.state.core.condition_messages import describe_disconnected_node
+from dray.scheduler.state.core.traffic import TrafficRates
 
 __all__ = ["PENDING_CHANGES_MAX", "NodeConnection", "NodeStreams"]
 

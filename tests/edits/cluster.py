@@ -39,16 +39,16 @@ from dray.node.agent.core.task import TaskState
 from dray.node.core.volumes import plan_volumes
 from dray.node.network.core.table.isolation import TaskFirewallInfo, build_task_firewall_info
 from dray.node.runtime.interface import ContainerNetwork, Refused, VolumeRequest
-from dray.scheduler.api.core.interfaces import LeaderState
-from dray.scheduler.api.core.state import ClusterState
-from dray.scheduler.api.writes.core import projects as writes
-from dray.scheduler.api.writes.core.draft import WriteContext
-from dray.scheduler.api.writes.core.rules.contents import plan_contents
+from dray.scheduler.commands.core import projects as writes
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.core.rules.contents import plan_contents
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches, verdict_batches
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.records import ContentRecord

@@ -19,12 +19,12 @@ CALLERS_BY_FUNCTION = {
     "eviction_stops": {f"{ROUND}/stop_gate.py"},
     "assignment_key": {
         f"{ROUND}/transactions.py",  # writes the steps
-        "scheduler/volumes/term.py",  # rewrites one unchanged, as a fence
+        "scheduler/features/volumes/term.py",  # rewrites one unchanged, as a fence
         "scheduler/planning/reconcile/verdicts.py",  # deletes the empty one of a removed node
         # These only read.
         "scheduler/planning/reconcile/damage.py",
         "scheduler/leader/round.py",
-        "scheduler/api/core/lookup.py",
+        "scheduler/state/core/lookup.py",
     },
 }
 MARKS_STOP = f"{ROUND}/transactions.py"

@@ -17,10 +17,10 @@ MODULE_LINES_MAX: Final = (
 SUPERVISORS: Final = frozenset(
     {
         ("scheduler/planning/catch.py", "call_catching_errors"),
-        ("scheduler/volumes/loop.py", "_execute"),
-        ("scheduler/volumes/runner.py", "_drive"),
-        ("scheduler/sync/worker.py", "run"),
-        ("scheduler/volumes/backups/loop.py", "_execute"),
+        ("scheduler/features/volumes/loop.py", "_execute"),
+        ("scheduler/features/volumes/runner.py", "_drive"),
+        ("scheduler/features/sync/worker.py", "run"),
+        ("scheduler/features/volumes/backups/loop.py", "_execute"),
     }
 )
 BROAD: Final = frozenset({"Exception", "BaseException"})

@@ -10,7 +10,7 @@ from dray.model import NodeUsage
 from dray.node.dns.core.config import ServerCounts
 from dray.node.metrics import NodeMetrics
 from dray.node.monitoring.core.containers import CONTAINER_LABELS
-from dray.scheduler.exposition import MetricsCollector
+from dray.scheduler.features.monitoring.exposition import MetricsCollector
 from dray.scheduler.metrics import Metrics
 from tests.manual.markdown import table
 

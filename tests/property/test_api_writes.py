@@ -22,8 +22,8 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core import projects as writes
-from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core import projects as writes
+from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.planning.reconcile.limits.addresses import static_addresses
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode

@@ -10,7 +10,7 @@ import pytest
 
 from dray.cluster.upgrades import UpgradeStep, parse_release
 from dray.views import UpgradePhase
-from tests.unit.scheduler.upgrades.model import NEW, Model
+from tests.unit.scheduler.features.upgrades.model import NEW, Model
 
 
 def disturb(model, rng):

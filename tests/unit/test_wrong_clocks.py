@@ -21,14 +21,14 @@ from dray.node.network.core.ipam import (
     quarantine_task_address,
 )
 from dray.node.resources.core.clock_skew import ClockSkewEstimator
-from dray.scheduler.api.writes.core.cluster.access import add_token, certificate_issued_txn
-from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.credentials.core.users import add_token, certificate_issued_txn
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import user_key
 from dray.scheduler.store.core.records import TokenRecord
 from dray.views import JoinToken, Role, TokenKind, User
 from tests.builders import an_id
-from tests.unit.scheduler.ingress.test_wanted import with_routes
+from tests.unit.scheduler.features.ingress.test_wanted import with_routes
 
 NOW_S = 1_700_000_000.0
 AHEAD_S = NOW_S + 70 * 86_400.0

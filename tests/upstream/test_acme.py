@@ -13,8 +13,8 @@ import pytest
 from acme import messages
 
 from dray.cluster.ingress import Acme
-from dray.scheduler.ingress.acme_session import AcmeSession
-from dray.scheduler.ingress.pem import load_private_key
+from dray.scheduler.features.ingress.acme_session import AcmeSession
+from dray.scheduler.features.ingress.pem import load_private_key
 from dray.scheduler.store.core.records import IngressKey
 from tests.acme_cluster import HOST, acme_cluster
 from tests.lab import upstream

@@ -9,7 +9,7 @@ import pytest
 
 from dray.errors import Unavailable
 from dray.model import ContentKind, EnvVar
-from dray.scheduler.api.contents import ProjectContentStore
+from dray.scheduler.commands.contents import ProjectContentStore
 from dray.views import SyncCredentials
 from tests.builders import a_key
 from tests.contract.sync.rig import compose, sync_rig

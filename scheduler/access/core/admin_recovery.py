@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 from dray.model import EventKind, EventLevel
-from dray.scheduler.api.core.events import EventDraft
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import JoinToken, Role, TokenKind
 

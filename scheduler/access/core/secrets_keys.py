@@ -11,9 +11,9 @@ from __future__ import annotations
 import dataclasses
 
 from dray.errors import FailedPrecondition
-from dray.scheduler.api.core.sealing import Sealer, key_number, split_keys
 from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import SealedKey, SealingRecord
+from dray.scheduler.store.core.sealing import Sealer, key_number, split_keys
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SecretsKey
 

@@ -10,7 +10,7 @@ from dray.access.identity import parse_user_name
 from dray.images import full_name
 from dray.model import EventKind, ServiceRecord
 from dray.scheduler.access.core.permissions import may_see
-from dray.scheduler.api.core.events import project_of_event
+from dray.scheduler.store.core.events import project_of_event
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
 

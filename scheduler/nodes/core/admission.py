@@ -31,10 +31,10 @@ from dray.model import (
 from dray.names import NodeId, check_label
 from dray.scheduler.nodes.core.encryption import ENCRYPTION_WIRE_MINOR
 from dray.scheduler.nodes.core.protected_labels import is_label_protected
-from dray.scheduler.nodes.core.subnets import subnet_count, subnet_of
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.subnets import subnet_count, subnet_of
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 
 __all__ = [

@@ -67,23 +67,16 @@ from dray.scheduler.nodes.core.conditions import (
     node_condition,
 )
 from dray.scheduler.nodes.core.hosts import HostStatus, judge_host, list_probing_peers
-from dray.scheduler.nodes.core.traffic import TrafficAggregator
 from dray.scheduler.nodes.core.zones import ZoneMonitor
-from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
+from dray.scheduler.planning.reconcile.inputs.observed import (
+    ConditionChange,
+    NodeObservation,
+    ObservedState,
+)
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
+from dray.scheduler.state.core.traffic import TrafficAggregator
 from dray.utils.sharded_map import ShardedMap
 from dray.views import Orphan
-
-__all__ = [
-    "EARLIER_ATTEMPTS_MAX",
-    "LOSSY_NETWORK_PERIOD_S",
-    "RECENTLY_READY_WINDOW_S",
-    "WARMUP_ALL_CONNECTED_S",
-    "WARMUP_HALF_CONNECTED_S",
-    "WARMUP_MAX_S",
-    "ConditionChange",
-    "Observations",
-]
 
 WARMUP_ALL_CONNECTED_S: Final = (
     0.5  # earliest verdict of a new leader, if all nodes are accounted for
@@ -110,25 +103,6 @@ _STREAM_KIND_AFTER_GOODBYE: Final = {
     GoodbyeKind.SHUTDOWN: StreamKind.LEFT,
     GoodbyeKind.REBOOT: StreamKind.REBOOTING,
 }
-
-
-@dataclass(frozen=True, slots=True)
-class ConditionChange:
-    """A change of a node's condition.
-
-    Attributes:
-        node_id: The node.
-        before: Its previous condition; the same as `after` if it has not returned with its zone.
-        after: Its new condition.
-        zone: The zone whose outage or return this is part of; empty: it concerns the node alone.
-        is_first_of_zone: With this change the zone is cut off, or is back.
-    """
-
-    node_id: NodeId
-    before: NodeCondition
-    after: NodeCondition
-    zone: str = ""
-    is_first_of_zone: bool = False
 
 
 @dataclass(slots=True)

@@ -39,7 +39,8 @@ from dray.cluster.node_messages import (
     Welcome,
 )
 from dray.names import NodeId
-from dray.scheduler.nodes.core.observations import ConditionChange, Observations
+from dray.scheduler.nodes.core.observations import Observations
+from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 
 __all__ = [
     "LATE_TICK_THRESHOLD_S",

@@ -13,9 +13,9 @@ from typing import Final
 from dray.model import ServiceKey
 from dray.scheduler.planning.placement import ClusterView, update_cluster_view
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
 from dray.scheduler.store.core.records import TaskMove
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.scheduler.volumes.core.groups import VolumeGroup, list_groups
 
 __all__ = ["CopyState", "find_copy_state", "list_services_with_movable_data", "mark_movable_data"]
 

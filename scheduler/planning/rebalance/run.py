@@ -18,7 +18,6 @@ from dray.model import (
     RebalanceMode,
 )
 from dray.names import RequestId
-from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.rebalance.candidates import plan_allowed_moves
 from dray.scheduler.planning.rebalance.data_moves import CopyState, find_copy_state
 from dray.scheduler.planning.rebalance.next_moves import (
@@ -38,6 +37,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.limits.disruption_budget import is_disrupted
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import (
     MovesRecord,
     MovesRun,

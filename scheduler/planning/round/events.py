@@ -7,8 +7,6 @@ from typing import assert_never
 
 from dray.model import TERMINAL_ATTEMPT_STATES, EventKind, EventLevel, NodeCondition, SlotKey
 from dray.names import NodeId, slot_name
-from dray.scheduler.api.core.events import EventDraft
-from dray.scheduler.nodes.core.observations import ConditionChange
 from dray.scheduler.planning.placement import RefusalReason, UnplacedSlots
 from dray.scheduler.planning.reconcile import (
     ActionReason,
@@ -20,9 +18,11 @@ from dray.scheduler.planning.reconcile import (
     service_display_name,
 )
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
+from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.round.anonymous_volumes import anonymous_volume_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
 from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = [

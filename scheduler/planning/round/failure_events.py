@@ -24,10 +24,10 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import TaskId, slot_name
-from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.round.volume_events import volume_events
 from dray.scheduler.planning.scaling.events import scaling_events
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys

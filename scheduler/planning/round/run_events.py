@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from dray.model import EventKind, EventLevel
-from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile import service_display_name
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import CronVerdict, RunVerdict
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dray.model import EventKind, EventLevel
-from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 

@@ -23,17 +23,6 @@ from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
 from dray.views import Silence, Upgrade, User
 
-__all__ = [
-    "READ_FORMAT_VERSION",
-    "RECORD_CLASSES",
-    "TEXT_VALUED_KINDS",
-    "DamagedValue",
-    "StoredValue",
-    "decode",
-    "decode_as",
-    "encode",
-]
-
 register(records_pb2.DESCRIPTOR)
 
 READ_FORMAT_VERSION: Final = (

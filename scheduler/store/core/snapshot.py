@@ -52,8 +52,6 @@ from dray.scheduler.store.core.records import (
 )
 from dray.views import Silence, Upgrade, User
 
-__all__ = ["JobVerdict", "Leader", "Snapshot", "VolumeKey", "differing_keys"]
-
 _Key = TypeVar("_Key")
 
 

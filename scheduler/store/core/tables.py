@@ -34,9 +34,9 @@ from dray.model import (
     StoreRevision,
 )
 from dray.names import NodeId, SchedulerId
-from dray.scheduler.nodes.core.subnets import subnet_of
 from dray.scheduler.store.core.alert_records import ProblemLog
-from dray.scheduler.store.core.codec import DamagedValue, StoredValue, decode
+from dray.scheduler.store.core.assignments import DamagedValue
+from dray.scheduler.store.core.codec import StoredValue, decode
 from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
@@ -55,6 +55,7 @@ from dray.scheduler.store.core.shared_environments import (
     with_environment,
 )
 from dray.scheduler.store.core.snapshot import Leader, Snapshot, VolumeKey
+from dray.scheduler.store.core.subnets import subnet_of
 from dray.scheduler.store.interface import Change, Item
 from dray.views import Upgrade
 

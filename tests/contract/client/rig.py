@@ -39,20 +39,20 @@ from dray.model import (
 from dray.names import NodeId, RandomIds, SchedulerId, TaskId
 from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
-from dray.scheduler.api.context import ApiEnvironment
-from dray.scheduler.api.core.interfaces import (
+from dray.scheduler.api.service import ClusterService
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
+from dray.scheduler.state.core.interfaces import (
     LeaderInfo,
     LeaderState,
     Relay,
     RelayInput,
     RelayOutput,
 )
-from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
-from dray.scheduler.api.service import ClusterService
-from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
+from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import AuthorityRecord, EventBatch, KeyringRecord
+from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, client_channel, server

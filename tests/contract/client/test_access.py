@@ -21,8 +21,8 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, ErrorCode, PermissionDenied, Unavailable
 from dray.model import Availability
 from dray.scheduler.access.core.permissions import RIGHT_BY_RPC, RIGHTS_BY_ROLE, Right
-from dray.scheduler.api.core.events import desired_state_events
 from dray.scheduler.store.core import keys
+from dray.scheduler.store.core.events import desired_state_events
 from dray.tls import Tls, client_channel
 from dray.views import ImageFetch, Role, TokenKind, User
 from tests.builders import a_service, node_id

@@ -14,12 +14,12 @@ from dray.contexts.connection import open_connection
 from dray.contexts.renewal import renew_context_certificate
 from dray.contexts.settings import ConnectionSettings
 from dray.contexts.store import ContextStore, config_directory
-from dray.scheduler.access.admin_recovery import store_recovery_token
 from dray.scheduler.access.certificates import encrypt_ca
 from dray.scheduler.access.core.admin_recovery import list_recovery_events
-from dray.scheduler.api.core.events import event_puts
+from dray.scheduler.setup.admin_recovery import store_recovery_token
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.events import event_puts
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import Role, User

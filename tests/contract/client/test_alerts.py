@@ -13,12 +13,12 @@ from aiosmtpd.smtp import SMTP
 
 from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest, NotFound
 from dray.model import AttemptState
-from dray.scheduler.alerts import dispatcher
-from dray.scheduler.alerts.core.markup import defuse_markup
-from dray.scheduler.alerts.core.messages import TEST_MESSAGE, build_message
-from dray.scheduler.alerts.sender import identify_service, send_message
-from dray.scheduler.problems import loop
-from dray.scheduler.problems.core import services, tracking
+from dray.scheduler.features.alerts import dispatcher, loop
+from dray.scheduler.features.alerts.core import tracking
+from dray.scheduler.features.alerts.core.markup import defuse_markup
+from dray.scheduler.features.alerts.core.messages import TEST_MESSAGE, build_message
+from dray.scheduler.features.alerts.sender import identify_service, send_message
+from dray.scheduler.features.projects.core import problems as services
 from dray.scheduler.store.core.keys import alert_target_key
 from dray.views import AlertTarget, LogLine, LogLines, Problem
 from tests.builders import a_node, a_service, a_slot, a_task, task_id

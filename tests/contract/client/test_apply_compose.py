@@ -20,8 +20,8 @@ from dray.errors import (
     Unavailable,
 )
 from dray.model import ProjectSpec
-from dray.scheduler.api.compose import loader
-from dray.scheduler.api.compose.bundle import ComposeBundle
+from dray.scheduler.features.projects.compose import loader
+from dray.scheduler.features.projects.compose.bundle import ComposeBundle
 from dray.views import ChangeKind, ImageInfo, ProjectFile, Role, User
 from tests.builders import a_slot, a_task, an_id, node_id
 from tests.contract.client.rig import PATIENT, cluster, running, with_nodes

@@ -25,14 +25,14 @@ from dray.model import (
 )
 from dray.restic.failures import Failure, build_error
 from dray.restic.location import LocationKind
-from dray.scheduler.problems.core.data import list_backup_symptoms
+from dray.scheduler.features.volumes.backups import loop
+from dray.scheduler.features.volumes.backups.core import admission
+from dray.scheduler.features.volumes.core.problems import list_backup_symptoms
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.interface import Put
-from dray.scheduler.volumes.backups import loop
-from dray.scheduler.volumes.backups.core import admission
 from dray.views import (
     BackupCredentials,
     BackupSelection,

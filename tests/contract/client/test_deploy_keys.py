@@ -21,7 +21,7 @@ from dray.clock import SystemClock
 from dray.contexts.key_login import KeyLogin
 from dray.errors import FailedPrecondition, InvalidRequest, PermissionDenied, Unavailable
 from dray.scheduler.access.certificates import reencrypt_cas
-from dray.scheduler.api.writes.core.cluster.deploy_keys import KEYS_MAX, record_use
+from dray.scheduler.features.credentials.core.deploy_keys import KEYS_MAX, record_use
 from dray.scheduler.store.core.keys import user_key
 from dray.scheduler.store.interface import Conflict, Delete
 from dray.views import Role, TokenKind, User, WatchKind

@@ -9,9 +9,9 @@ import pytest
 from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
-from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
-from dray.scheduler.bootstrap import bootstrap_in_store
-from dray.scheduler.init import IpRanges
+from dray.scheduler.setup.bootstrap import bootstrap_in_store
+from dray.scheduler.setup.init import IpRanges
+from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 
 NOW_S = SystemClock().unix_s()
 

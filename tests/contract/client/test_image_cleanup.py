@@ -9,7 +9,7 @@ from dataclasses import replace
 from dray.cluster.node_messages import OpenRelay
 from dray.model import ImageOptions, NodeUsage, ServiceSpec
 from dray.names import NodeId
-from dray.scheduler.leader.image_cleanup import ImageCleanup
+from dray.scheduler.features.images.cleanup import ImageCleanup
 from dray.views import ImageInfo, StorageAnswer, StorageRemoved, StoredImage
 from tests.builders import a_service, node_id
 from tests.contract.client.rig import Cluster, FakeRelay, cluster, project_of, with_nodes

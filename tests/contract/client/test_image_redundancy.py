@@ -7,7 +7,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 from dray.errors import NotFound
-from dray.scheduler.leader.image_redundancy import RECHECK_INTERVAL_S, ImageRedundancy
+from dray.scheduler.features.images.redundancy import RECHECK_INTERVAL_S, ImageRedundancy
 from dray.views import ImageInfo, RolloutState
 from tests.builders import a_service, node_id
 from tests.contract.client.rig import FakeRelay, cluster, project_of, with_nodes

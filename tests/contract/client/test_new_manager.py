@@ -10,7 +10,7 @@ from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.model import StoreRevision
-from dray.scheduler.api.context import ApiEnvironment
+from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from tests.contract.client import rig
 from tests.contract.client.test_access import user

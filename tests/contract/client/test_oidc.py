@@ -19,7 +19,7 @@ from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.contexts.key_login import KeyLogin
 from dray.errors import FailedPrecondition, PermissionDenied, Unavailable
-from dray.scheduler.access import oidc
+from dray.scheduler.features.credentials import oidc
 from tests.builders import a_service
 from tests.contract.client.rig import project_of, with_nodes
 from tests.contract.client.test_deploy_keys import CA, NOW_S, add_key, log_in, serve_cluster

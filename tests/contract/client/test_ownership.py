@@ -13,7 +13,7 @@ from dray.errors import AlreadyExists, PermissionDenied
 from dray.model import ConfigSpec, PublishedPort, SecretSpec
 from dray.views import Role, User
 from tests.contract.client.test_tenant_visibility import call_all, two_tenants
-from tests.unit.scheduler.api.test_ownership import build_project, route
+from tests.unit.scheduler.commands.test_ownership import build_project, route
 
 
 async def test_contents_are_copied_only_with_consent():

@@ -25,7 +25,7 @@ from dray.model import (
     RebalanceMode,
 )
 from dray.names import NodeId, RequestId
-from dray.scheduler.api.core.interfaces import Relay
+from dray.scheduler.state.core.interfaces import Relay
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import (

@@ -34,7 +34,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.rules.checks import check_project
+from dray.scheduler.commands.core.rules.checks import check_project
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -655,7 +655,7 @@ async def test_templates_are_checked_beside_the_event_loop(
         threads.append(threading.current_thread() is threading.main_thread())
         check_project(spec)
 
-    monkeypatch.setattr("dray.scheduler.api.writes.handlers.check_project", noting)
+    monkeypatch.setattr("dray.scheduler.commands.writer.check_project", noting)
     plain = ConfigSpec("c", "shop_c", content=b"{{.Service.Name}}")
     async with cluster() as made, made.client() as client:
         for config in (plain, replace(plain, template_driver="golang")):

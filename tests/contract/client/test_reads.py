@@ -40,8 +40,8 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import ClusterId
-from dray.scheduler.api.core.state import HEALTH_PENDING_REASON
 from dray.scheduler.planning.reconcile import NodeObservation
+from dray.scheduler.state.core.cluster import HEALTH_PENDING_REASON
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import JobVerdict, RolloutBatch, RolloutVerdict

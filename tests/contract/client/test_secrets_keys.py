@@ -16,11 +16,11 @@ from dray.model import ProjectSpec, SecretSpec, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.access.certificates import decrypt_ca
 from dray.scheduler.access.secrets_keys import SecretsKeySync
-from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
-from dray.scheduler.leader.reencryption import reencrypt_secrets
+from dray.scheduler.features.credentials.reencryption import reencrypt_secrets
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
+from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from tests.builders import a_service, an_id
 from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster

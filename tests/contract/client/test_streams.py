@@ -200,7 +200,7 @@ async def test_older_releases_never_pass_all_lines_as_matches(
         assert notices[-1].startswith("lines from node n2 are missing: its version of dray")
         assert await texts(client, LogQuery("shop", tail=5)) == (["1@10", "2@20"], [])
         monkeypatch.setattr(
-            "dray.scheduler.api.streams.log_merge.StreamLogsResponse",
+            "dray.scheduler.features.containers.log_merge.StreamLogsResponse",
             lambda *args, is_filtered=False, **fields: StreamLogsResponse(*args, **fields),
         )
         with pytest.raises(FailedPrecondition, match="cannot search or filter"):

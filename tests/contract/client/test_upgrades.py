@@ -9,10 +9,10 @@ import socket
 import pytest
 
 from dray.errors import InvalidRequest, NotFound, ResourceExhausted
+from dray.scheduler.features.upgrades import bundles
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import UPGRADE_KEY
 from dray.scheduler.store.interface import Put
-from dray.scheduler.upgrades import bundles
 from dray.views import Upgrade, UpgradeBundle, UpgradePhase
 from tests.contract.client.rig import ApiScheduler, cluster
 

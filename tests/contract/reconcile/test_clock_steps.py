@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 
 from dray.names import SchedulerId
-from dray.scheduler.api.core.state import ClusterState
-from dray.scheduler.api.reads.jobs import job_view
+from dray.scheduler.features.projects.jobs import job_view
 from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
+from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
 from tests.builders import CLUSTER_ID, a_key, an_id

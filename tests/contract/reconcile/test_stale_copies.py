@@ -19,7 +19,8 @@ from dray.model import (
     VolumeLoss,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.volumes.core.recovery import recover_volume
 from dray.scheduler.planning.reconcile import StopTask, reconcile
 from dray.scheduler.planning.reconcile.data.copies import (
     pin_after_copy_removed,
@@ -30,7 +31,6 @@ from dray.scheduler.planning.round.volume_events import volume_events
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import NodeVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.volumes.core.recovery import recover_volume
 from dray.views import StoredVolume
 from tests.builders import a_key, a_record, a_service, node_id
 from tests.contract.reconcile.world import World

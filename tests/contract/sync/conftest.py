@@ -6,8 +6,8 @@ import socket
 import pytest
 
 from dray.access.secret_sources import SecretSources
-from dray.scheduler.api.compose.conversion import convert_bundle
-from dray.scheduler.api.compose.loader import BundleLoader
+from dray.scheduler.features.projects.compose.conversion import convert_bundle
+from dray.scheduler.features.projects.compose.loader import BundleLoader
 from dray.views import SyncCredentials
 from tests.git_remotes import PASSWORD, GitRemote, serve_https
 

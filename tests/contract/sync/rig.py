@@ -7,10 +7,10 @@ import json
 from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.model import StoreRevision
+from dray.scheduler.features.sync.feature import run_syncs
+from dray.scheduler.features.sync.worker import SyncContext
 from dray.scheduler.store.core.keys import LEADER_KEY
 from dray.scheduler.store.interface import Compare, CompareField
-from dray.scheduler.sync.loop import run_syncs
-from dray.scheduler.sync.worker import SyncContext
 from dray.views import SyncSpec, SyncState
 from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
 from tests.contract.client.test_access import user

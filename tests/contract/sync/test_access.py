@@ -10,9 +10,9 @@ import pytest
 from dray.addresses import HostPort
 from dray.errors import FailedPrecondition, PermissionDenied
 from dray.model import ProjectSpec, SecretSpec
+from dray.scheduler.features.sync.webhooks import WebhookServer
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Put
-from dray.scheduler.sync.webhooks import WebhookServer
 from dray.views import Quota, Role, SyncCredentials, SyncSpec, SyncState, User
 from tests.builders import a_service
 from tests.contract.client.rig import DEADLINE_S

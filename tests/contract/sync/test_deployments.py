@@ -9,8 +9,8 @@ from dray.client import Write
 from dray.deploy.images.prepull import PULL_FAILURE_HINT
 from dray.errors import AlreadyExists, FailedPrecondition, RevisionConflict
 from dray.model import AttemptState, ContentKind, EnvVar
-from dray.scheduler.api.compose import deployer
-from dray.scheduler.api.contents import ProjectContentStore
+from dray.scheduler.commands.contents import ProjectContentStore
+from dray.scheduler.features.projects.compose import deployer
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict, ScalingVerdict
@@ -159,7 +159,7 @@ async def test_a_commit_waits_for_a_running_migration(remote, monkeypatch, endin
         pull_policy: never
         depends_on: {migrate: {condition: service_completed_successfully}}
     """
-    monkeypatch.setattr("dray.scheduler.sync.worker._RETRY_INTERVAL_S", 0.1)
+    monkeypatch.setattr("dray.scheduler.features.sync.worker._RETRY_INTERVAL_S", 0.1)
     async with sync_rig(remote) as rig:
         await rig.add({"compose.yaml": text, ".env": "TAG=1"})
 

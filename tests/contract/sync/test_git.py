@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import FailedPrecondition, InvalidRequest, ResourceExhausted, Unavailable
-from dray.scheduler.sync.core.remote import check_sync
-from dray.scheduler.sync.git import GitLimits, open_repository
+from dray.scheduler.features.sync.core.remote import check_sync
+from dray.scheduler.features.sync.git import GitLimits, open_repository
 from dray.views import SyncCredentials, SyncSpec
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from dray.scheduler.backups.daily import BackupConfig, backup_command
+from dray.scheduler.features.cluster_backups.feature import BackupConfig, backup_command
 from tests.e2e.cluster import Failed
 from tests.e2e.machines import Machines, machines
 from tests.lab import Host, Lab

@@ -42,13 +42,13 @@ from dray.node.certificate.renewal import CertificateRenewer
 from dray.node.certificate.scheduler_client import SchedulerCertificateClient, probe_schedulers
 from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
-from dray.scheduler.api.context import ApiEnvironment
-from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.api.managers import ManagerService
 from dray.scheduler.api.service import ClusterService
+from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import AuthorityRecord, KeyringRecord
+from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.interface import Put, Txn
 from dray.tls import Tls, TlsFiles, client_channel, server
 from dray.views import ImageFetch, Role, TokenKind, User

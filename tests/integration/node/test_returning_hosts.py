@@ -11,8 +11,8 @@ from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.convert import to_proto
 from dray.model import ClusterRecord, NodeCondition
 from dray.node.agent.session.identity_check import query_original_host
-from dray.scheduler.api.writes.core.cluster.nodes import remove_node
-from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.cluster.core.nodes import remove_node
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Put

@@ -36,11 +36,11 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, id_bytes
-from dray.scheduler.api.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.loop_throttle import TURNS_PER_ITERATION
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.nodes.streams import NodeStreams
+from dray.scheduler.state.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import ContentRecord, ProjectRecord

@@ -25,7 +25,7 @@ from dray.node.volumes import staging
 from dray.node.volumes.directories import new_staging_path, old_data_path, resolve_volume_directory
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.node.volumes.tree import FileTree, write_chattr_flags
-from dray.scheduler.volumes.steps.transfers import compare_copies
+from dray.scheduler.features.volumes.steps.transfers import compare_copies
 from dray.views import CopyOptions, TaskTarget, VolumeTarget
 from tests.builders import CLUSTER_ID
 from tests.fakes.engine import FakeEngine

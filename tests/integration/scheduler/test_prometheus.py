@@ -11,10 +11,10 @@ import pytest
 
 from dray.cluster.node_messages import OpenRelay
 from dray.model import PrometheusTarget
-from dray.scheduler.api.core.interfaces import RelayBroker
-from dray.scheduler.leader.prometheus import query_prometheus
+from dray.scheduler.features.autoscaling.prometheus import query_prometheus
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.metric_values import MetricValue
+from dray.scheduler.state.core.interfaces import RelayBroker
 from tests.builders import a_task, node_id
 
 REPLY = b'{"status":"success","data":{"resultType":"scalar","result":[1,"%d"]}}'

@@ -12,7 +12,7 @@ import pytest
 
 from dray.errors import Unavailable
 from dray.host.store.single_member import rebuild_as_single_member
-from dray.scheduler.init import run_init
+from dray.scheduler.setup.init import run_init
 from tests.integration.store.machine import StoreMachine, machines
 from tests.integration.store.test_members import found, join, write
 from tests.lab.wait import wait_for

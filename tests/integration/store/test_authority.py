@@ -26,12 +26,12 @@ from dray.names import RequestId, SchedulerId
 from dray.scheduler.access.certificates import encrypt_ca
 from dray.scheduler.access.core.etcd_ca_rotation import etcd_ca_ids, managers_on_old_ca
 from dray.scheduler.access.etcd_certificates import EtcdCertificateSync
-from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
-from dray.scheduler.api.writes.core.cluster import ca_rotation
-from dray.scheduler.api.writes.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.features.credentials.core import ca_rotation
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import CA_KEY, CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
+from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.etcd.member_sync import are_all_members_healthy

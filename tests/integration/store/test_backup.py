@@ -19,7 +19,7 @@ from dray.host.store.backup import write_backup
 from dray.host.store.encryption import BackupSecret
 from dray.host.store.restore import restore_backup
 from dray.model import ClusterRecord
-from dray.scheduler.init import run_init
+from dray.scheduler.setup.init import run_init
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import CLUSTER_KEY, LEADER_KEY, scheduler_key
 from dray.scheduler.store.etcd import EtcdStore

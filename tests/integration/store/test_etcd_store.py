@@ -21,9 +21,9 @@ import pytest
 from dray.addresses import parse_host_port
 from dray.errors import AmbiguousWrite, DeadlineExceeded, ResourceExhausted, Unavailable
 from dray.model import StoreRevision
-from dray.scheduler.api.core.etcd_servers import etcd_statuses
-from dray.scheduler.api.core.state import ClusterState
 from dray.scheduler.planning.reconcile import TaskIndex
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.etcd_servers import etcd_statuses
 from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import (
     Committed,

@@ -14,7 +14,7 @@ from dataclasses import replace
 from dray.cluster.node_messages import EvidenceReport, Hello, NodeConfig, Ping, Pong, Up, Welcome
 from dray.model import ClusterRecord
 from dray.names import NodeId, SchedulerId
-from dray.scheduler.nodes.core.observations import ConditionChange, Observations
+from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.nodes.core.sessions import (
     TICK_INTERVAL_S,
     ConditionsChanged,
@@ -25,6 +25,7 @@ from dray.scheduler.nodes.core.sessions import (
     StreamOpened,
     TimerTicked,
 )
+from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from tests.builders import CLUSTER_ID, a_node, an_id, an_info
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.model import MemberState, NodeCondition
-from dray.scheduler.nodes.core.observations import ConditionChange
+from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.round.events import node_condition_events
 from tests.builders import a_node, a_snapshot
 from tests.simulation.gossip.cluster import node_id_of

@@ -7,13 +7,13 @@ from types import SimpleNamespace
 from dray.api.v1 import backup_pb2, types_pb2
 from dray.api.v1 import cluster_pb2 as rpc
 from dray.names import ID_BYTES
-from dray.scheduler.api.writes.commit import Committer, WriteIntent
-from dray.scheduler.api.writes.core.draft import WriteContext
-from dray.scheduler.api.writes.handlers import request_id_of
-from dray.scheduler.volumes.api import moves, replication
-from dray.scheduler.volumes.api.backups import VolumeBackupHandlers
-from dray.scheduler.volumes.api.calls import OperationCalls
-from dray.scheduler.volumes.api.snapshots import SnapshotHandlers
+from dray.scheduler.commands.commit import Committer, WriteIntent
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.writer import request_id_of
+from dray.scheduler.features.volumes.handlers import moves, replication
+from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
+from dray.scheduler.features.volumes.handlers.calls import OperationCalls
+from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from tests.builders import PROJECT, CountingIds
 
 

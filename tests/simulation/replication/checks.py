@@ -10,14 +10,14 @@ from typing import TYPE_CHECKING
 
 from dray.model import Event
 from dray.names import NodeId
+from dray.scheduler.features.volumes.core.operations import Kind, Step
+from dray.scheduler.planning.replication.groups import lineage_of
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import KeyKind, prefix_of
 from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import EventBatch, VolumePin
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.interface import Committed, Txn
-from dray.scheduler.volumes.core.groups import lineage_of
-from dray.scheduler.volumes.core.operations import Kind, Step
 from dray.units import parse_duration
 from tests.simulation.replication.node import KILL_DELAY_S
 from tests.simulation.replication.pool import Volume, Writes

@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Any
 from dray.errors import DrayError
 from dray.model import Assignment, Epoch, NodeCondition, TaskAssignment
 from dray.names import NodeId
-from dray.scheduler.api.core.sealing import NO_SEALER
-from dray.scheduler.leader.event_commit import commit_with_events
+from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.volumes.backups.operations import BackupOperations
+from dray.scheduler.features.volumes.leadership import VolumeLeader
+from dray.scheduler.features.volumes.term import Term
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.data.copies import is_copy_gone
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import assignment_key, volume_key
+from dray.scheduler.store.core.sealing import NO_SEALER
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from dray.scheduler.volumes.backups.operations import BackupOperations
-from dray.scheduler.volumes.leadership import VolumeLeader
-from dray.scheduler.volumes.term import Term
 from tests.builders import CLUSTER_ID, a_key, a_slot, a_task, an_info
 from tests.simulation.replication.api import SimApi
 from tests.simulation.replication.relays import SimRelayBroker

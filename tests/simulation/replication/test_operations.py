@@ -11,9 +11,9 @@ import itertools
 
 import pytest
 
-from dray.scheduler.volumes.core import facts, promotion
-from dray.scheduler.volumes.core.operations import STEPS, Kind, Step
-from dray.scheduler.volumes.steps import transfers
+from dray.scheduler.features.volumes.core import facts, promotion
+from dray.scheduler.features.volumes.core.operations import STEPS, Kind, Step
+from dray.scheduler.features.volumes.steps import transfers
 from tests.simulation.replication import operations
 from tests.simulation.replication.operations import FAULTS, SCENARIOS, AppliedWorld
 from tests.simulation.replication.world import run_story

@@ -9,7 +9,7 @@ import pytest
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
 from dray.errors import FailedPrecondition
-from dray.scheduler.volumes.core import leases, promotion
+from dray.scheduler.features.volumes.core import leases, promotion
 from tests.simulation.replication import faults
 from tests.simulation.replication.pool import Pool
 from tests.simulation.replication.world import World, run_story

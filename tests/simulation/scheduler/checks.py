@@ -26,12 +26,12 @@ from dray.model import (
     UpdateOrder,
 )
 from dray.names import NodeId, TaskId
-from dray.scheduler.nodes.core.subnets import subnet_number
 from dray.scheduler.planning.reconcile.jobs import STOPPED_EXIT_CODE
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import KeyKind, parse_key
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, MovesRecord, VolumePin
+from dray.scheduler.store.core.subnets import subnet_number
 from dray.scheduler.store.interface import Committed, Item, Put, Txn
 from tests.simulation.scheduler.gaps import Gaps
 from tests.simulation.scheduler.node import Daemon, SimNode

@@ -15,13 +15,13 @@ from dray.addresses import HostPort
 from dray.daemon.tasks import LoopSupervisor
 from dray.model import NO_EPOCH, ContentRef, Epoch
 from dray.names import RandomIds, SchedulerId
+from dray.scheduler.features.autoscaling.feature import ScalingLoop
+from dray.scheduler.features.rebalancing.loop import RebalancingLoop
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
 from dray.scheduler.leader.leadership import SchedulerLeadership
-from dray.scheduler.leader.rebalancing import RebalancingLoop
 from dray.scheduler.leader.round import SchedulingLoop
-from dray.scheduler.leader.scaling import ScalingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.relays import NodeRelayBroker
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity

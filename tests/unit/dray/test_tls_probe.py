@@ -8,7 +8,7 @@ from dray.access import tls_probe
 from dray.access.authority import CertificateAuthority
 from dray.addresses import HostPort
 from dray.errors import Unavailable
-from dray.scheduler.ingress.pem import issue_local_certificate
+from dray.scheduler.features.ingress.pem import issue_local_certificate
 from dray.tls import Tls
 
 

@@ -25,8 +25,6 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 
-__all__ = ["ImageCheck", "ImageNeed", "NodeObservation", "ObservedState", "is_attempt_ready"]
-
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
 
@@ -164,3 +162,22 @@ class ObservedState:
 def is_attempt_ready(attempt: AttemptReport) -> bool:
     """Return whether a container runs, and has passed its health check if it has one."""
     return attempt.state is AttemptState.RUNNING and attempt.health in (Health.NONE, Health.HEALTHY)
+
+
+@dataclass(frozen=True, slots=True)
+class ConditionChange:
+    """A change of a node's condition.
+
+    Attributes:
+        node_id: The node.
+        before: Its previous condition; the same as `after` if it has not returned with its zone.
+        after: Its new condition.
+        zone: The zone whose outage or return this is part of; empty: it concerns the node alone.
+        is_first_of_zone: With this change the zone is cut off, or is back.
+    """
+
+    node_id: NodeId
+    before: NodeCondition
+    after: NodeCondition
+    zone: str = ""
+    is_first_of_zone: bool = False

@@ -10,7 +10,7 @@ import pytest
 from dray.compose import Loaded, LoadRequest, load
 from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE, SupportStatus
 from dray.errors import InvalidRequest
-from dray.scheduler.api.writes.core.rules.checks import check_project
+from dray.scheduler.commands.core.rules.checks import check_project
 from tests.compose_cases.files import FOLDER, MemoryFiles
 
 # A value for each key that is refused and that a project can hold; of rows below others, the top.

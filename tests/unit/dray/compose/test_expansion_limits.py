@@ -8,9 +8,9 @@ from dray.compose import Loaded, LoadRequest, Rejected, load
 from dray.compose.project import contradictions
 from dray.compose.project.files import CONFIG_OR_SECRET_BYTES_MAX
 from dray.convert.wire import CONTENT_BYTES_MAX
-from dray.scheduler.api.writes.core.rules.checks import REPLICAS_MAX
-from dray.scheduler.api.writes.core.rules.contents import CONTENTS_MAX
-from dray.scheduler.api.writes.core.transaction import REVISION_COUNTERS_MAX
+from dray.scheduler.commands.core.rules.checks import REPLICAS_MAX
+from dray.scheduler.commands.core.rules.contents import CONTENTS_MAX
+from dray.scheduler.commands.core.transaction import REVISION_COUNTERS_MAX
 from tests.compose_cases.files import MemoryFiles
 
 BIG = "x" * 512_000

@@ -11,8 +11,8 @@ from dray.errors import FailedPrecondition
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import RequestId
 from dray.scheduler.access.core.ca_rotation import active_cas, find_old_ca_dependents
-from dray.scheduler.api.writes.core.cluster import ca_rotation
-from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.credentials.core import ca_rotation
 from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot

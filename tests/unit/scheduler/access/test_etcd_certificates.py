@@ -28,10 +28,10 @@ from dray.scheduler.access import etcd_certificates
 from dray.scheduler.access.certificates import encrypt_ca
 from dray.scheduler.access.core.etcd_ca_rotation import etcd_ca_ids, managers_on_old_ca
 from dray.scheduler.access.etcd_certificates import EtcdCertificateSync
-from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import CA_KEY, CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
+from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.interface import Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, TlsFiles

@@ -17,9 +17,9 @@ from dray.scheduler.access.core.permissions import may_change
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy
 from dray.scheduler.access.core.policy.fields import Need, find_needs
 from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs
-from dray.scheduler.api.writes.core import projects
-from dray.scheduler.api.writes.core.draft import WriteContext
-from dray.scheduler.api.writes.core.runs import run_service
+from dray.scheduler.commands.core import projects
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.core.runs import run_service
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.views import Role, RunOptions, User
 from tests.builders import a_container, a_service, a_snapshot, an_id

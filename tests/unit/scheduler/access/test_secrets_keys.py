@@ -17,10 +17,10 @@ from dray.scheduler.access.core.secrets_keys import (
     schedulers_missing_key,
     values_with_old_key,
 )
-from dray.scheduler.api.core.sealing import KEY_BYTES, Sealer, key_number
-from dray.scheduler.api.writes.core.cluster.secrets_keys import retire_old_keys, rotate_key
-from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.credentials.core.secrets_keys import retire_old_keys, rotate_key
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
+from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer, key_number
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import CLUSTER_ID, an_id
 

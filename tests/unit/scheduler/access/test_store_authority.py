@@ -16,8 +16,8 @@ from dray.scheduler.access.core.etcd_ca_rotation import (
     is_next_to_restart,
     managers_on_old_ca,
 )
-from dray.scheduler.api.writes.core.cluster import ca_rotation
-from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.credentials.core import ca_rotation
 from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot

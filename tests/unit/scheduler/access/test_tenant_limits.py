@@ -15,8 +15,8 @@ from dray.model import (
     ServiceKey,
 )
 from dray.scheduler.access.core.policy.limits import combine_default_limits, resolve_user_limits
-from dray.scheduler.api.writes.core import projects
-from dray.scheduler.api.writes.core.runs import run_service
+from dray.scheduler.commands.core import projects
+from dray.scheduler.commands.core.runs import run_service
 from dray.views import Role, RunOptions
 from tests.builders import a_key, a_record, a_service
 from tests.unit.scheduler.access.test_policy import (

@@ -36,7 +36,6 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.names import RandomIds
-from dray.scheduler.api.core.events import events_newest_first
 from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.leader.round import DEBOUNCE_MAX_S, SchedulingLoop
 from dray.scheduler.metrics import Metrics
@@ -44,6 +43,7 @@ from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.events import events_newest_first
 from dray.scheduler.store.core.records import LeaderRecord, ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import (

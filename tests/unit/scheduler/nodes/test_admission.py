@@ -21,9 +21,9 @@ from dray.scheduler.nodes.core.admission import (
     check_hello,
     find_or_register,
 )
-from dray.scheduler.nodes.core.subnets import subnet_count, subnet_number, subnet_of
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.subnets import subnet_count, subnet_number, subnet_of
 from dray.scheduler.store.interface import CompareField, Put
 from tests.builders import CLUSTER_ID, a_node, a_snapshot, an_id, an_info, node_id
 

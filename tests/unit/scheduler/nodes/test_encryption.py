@@ -18,9 +18,9 @@ from dray.model import (
     ProjectSpec,
 )
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.cluster.network_encryption import set_network_encryption
-from dray.scheduler.api.writes.core.draft import WriteContext
-from dray.scheduler.api.writes.core.rules.encryption import check_encrypted_networks
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.core.rules.encryption import check_encrypted_networks
+from dray.scheduler.features.cluster.core.network_encryption import set_network_encryption
 from dray.scheduler.nodes.core.encryption import (
     ENCRYPTION_WIRE_MINOR,
     KEY_LIFETIME_S,

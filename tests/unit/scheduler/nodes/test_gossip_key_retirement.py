@@ -9,7 +9,7 @@ import pytest
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.model import GossipKey, NodeCondition, StoreRevision
-from dray.scheduler.api.writes.core.cluster.nodes import GOSSIP_KEYS_MAX, rotate_gossip_key
+from dray.scheduler.features.cluster.core.nodes import GOSSIP_KEYS_MAX, rotate_gossip_key
 from dray.scheduler.nodes.gossip_key_retirement import RETIREMENT_DELAY_S, retire_gossip_keys
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import GOSSIP_KEYRING_KEY

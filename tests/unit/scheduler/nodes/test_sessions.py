@@ -37,11 +37,7 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.nodes.core.conditions import LOSSY_NETWORK_VERDICT_DELAY_S, REBOOT_TIMEOUT_S
-from dray.scheduler.nodes.core.observations import (
-    LOSSY_NETWORK_PERIOD_S,
-    ConditionChange,
-    Observations,
-)
+from dray.scheduler.nodes.core.observations import LOSSY_NETWORK_PERIOD_S, Observations
 from dray.scheduler.nodes.core.sessions import (
     LATE_TICK_THRESHOLD_S,
     PONG_TIMEOUT_S,
@@ -60,6 +56,7 @@ from dray.scheduler.nodes.core.sessions import (
     StreamOpened,
     TimerTicked,
 )
+from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from tests.builders import (
     CLUSTER_ID,
     EPOCH,

@@ -10,7 +10,7 @@ import pytest
 from dray.compose import Loaded, LoadRequest, Rejected, load
 from dray.errors import InvalidRequest
 from dray.model import Autoscale, ProjectSpec, PrometheusTarget, ServiceExtensions
-from dray.scheduler.api.writes.core.rules.checks import check_project
+from dray.scheduler.commands.core.rules.checks import check_project
 from tests.builders import a_service
 from tests.compose_cases.files import FOLDER, MemoryFiles
 

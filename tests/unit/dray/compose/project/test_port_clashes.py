@@ -18,7 +18,7 @@ from dray.model import (
     ServiceExtensions,
     ServiceKey,
 )
-from dray.scheduler.api.writes.core.rules.published_ports import assign_published_ports
+from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from tests.builders import a_key, a_record, a_service, a_snapshot
 
 HOST = PublishMode.HOST

@@ -16,7 +16,10 @@ from dray.model import (
     ServiceExtensions,
     VolumeSpec,
 )
+from dray.scheduler.features.volumes.core.promotion import find_rebalancing_target
 from dray.scheduler.planning.reconcile.moves import leaving_tasks
+from dray.scheduler.planning.replication.groups import list_groups
+from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import (
     MovesRecord,
     ProjectRecord,
@@ -25,9 +28,6 @@ from dray.scheduler.store.core.records import (
 )
 from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.volumes.core.groups import list_groups
-from dray.scheduler.volumes.core.nodes import ClusterView
-from dray.scheduler.volumes.core.promotion import find_rebalancing_target
 from tests.builders import (
     a_container,
     a_node,
@@ -108,7 +108,7 @@ def test_replication_carries_the_move_out():
     snapshot = advance(crowd_first_node())
     context = a_situation(snapshot)
     assert not leaving_tasks(snapshot.moves, context.assigned_tasks, lambda _: False)
-    view = ClusterView(snapshot, context.observed, NOW_S)
+    view = ReplicationView(snapshot, context.observed, NOW_S)
     targets = [find_rebalancing_target(view, group) for group in list_groups(snapshot)]
     assert targets == [node_id(2), None]
     assert advance(snapshot, now_s=NOW_S + 3_000).moves == snapshot.moves

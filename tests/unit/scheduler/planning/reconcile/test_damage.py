@@ -8,7 +8,6 @@ import pytest
 
 from dray.errors import FailedPrecondition
 from dray.model import NodeCondition, StoreRevision
-from dray.scheduler.api.core.lookup import refuse_if_unreadable
 from dray.scheduler.planning.reconcile import (
     CreateTask,
     ForgetTask,
@@ -19,6 +18,7 @@ from dray.scheduler.planning.reconcile import (
     reconcile,
 )
 from dray.scheduler.planning.reconcile.inputs.accepting_nodes import is_node_schedulable
+from dray.scheduler.state.core.lookup import refuse_if_unreadable
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.snapshot import Snapshot
 from tests.builders import (

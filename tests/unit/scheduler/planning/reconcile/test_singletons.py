@@ -9,8 +9,8 @@ import pytest
 
 from dray.model import NodeCondition, ServiceExtensions
 from dray.names import RequestId
-from dray.scheduler.api.writes.core.cluster.nodes import remove_node
-from dray.scheduler.api.writes.core.draft import WriteContext
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.features.cluster.core.nodes import remove_node
 from dray.scheduler.planning.reconcile import (
     DeleteVerdict,
     MoveTask,

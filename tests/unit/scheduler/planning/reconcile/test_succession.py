@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.model import NodeCondition, ServiceKey, UpdateOrder
-from dray.scheduler.api.writes.core import projects
+from dray.scheduler.commands.core import projects
 from dray.scheduler.planning.reconcile import (
     CreateTask,
     MoveTask,
@@ -19,7 +19,7 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.builders import CountingIds, a_node, a_slot, a_snapshot, a_task, an_info, node_id
 from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.api.test_ownership import call_as
+from tests.unit.scheduler.commands.test_ownership import call_as
 
 DATA = 'image: app, volumes: ["data:/data"]'
 POSTGRES = 'image: postgres, volumes: ["data:/var/lib/postgresql/data"]'

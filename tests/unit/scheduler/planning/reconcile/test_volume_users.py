@@ -11,7 +11,7 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.builders import a_slot, a_snapshot, a_task, node_id
 from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.api.test_ownership import Cluster
+from tests.unit.scheduler.commands.test_ownership import Cluster
 
 FILE = """
 services:

@@ -17,8 +17,8 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import TaskId
-from dray.scheduler.api.core.events import EventDraft
 from dray.scheduler.planning.round.failure_events import TaskFailureEvents, verdict_events
+from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState
 from tests.builders import a_key, a_slot, a_snapshot, task_id

@@ -16,11 +16,11 @@ from dray.model import (
     NodeCondition,
     ServiceRecord,
 )
-from dray.scheduler.api.core.refusals import node_refusals
-from dray.scheduler.nodes.core.observations import ConditionChange
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
+from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.round.events import node_condition_events, pending_reasons_and_events
 from dray.scheduler.planning.round.plan import plan_round
+from dray.scheduler.state.core.refusals import node_refusals
 from dray.scheduler.store.core.backup_records import BackupStatus
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey

@@ -1,1 +1,0 @@
-"""Sends problems to the URLs that operators have added."""

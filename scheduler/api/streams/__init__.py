@@ -1,1 +1,0 @@
-"""Handlers of the streaming RPCs: logs, exec, file copies and watches."""

@@ -1,1 +1,0 @@
-"""Handlers of the RPCs that change the cluster's state."""

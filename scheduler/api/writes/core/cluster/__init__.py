@@ -1,1 +1,0 @@
-"""Drafts writes to the cluster itself: nodes, users, tokens, keys and settings."""

@@ -1,0 +1,1 @@
+"""Validates changes of the desired state, and commits each exactly once."""

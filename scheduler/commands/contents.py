@@ -1,0 +1,85 @@
+"""Reads and stores the configs, secrets and registry credentials of projects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from dray.model import ContentKind, ProjectSpec, StoreRevision
+from dray.scheduler.commands.core.ownership.names import NameOwnership
+from dray.scheduler.commands.core.rules.contents import StoredContents
+from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.store.core.codec import decode_as
+from dray.scheduler.store.core.keys import content_key
+from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
+from dray.scheduler.store.interface import Put, Txn
+from dray.views import SecretTime
+
+__all__ = ["ProjectContentStore"]
+
+
+class ProjectContentStore:
+    """Reads and stores project configs, secrets and credentials, decrypting on read."""
+
+    def __init__(self, environment: ApiEnvironment) -> None:
+        """Use the environment's store, and its sealer to decrypt secrets."""
+        self._environment = environment
+
+    async def read_stored(self, spec: ProjectSpec, user: str) -> StoredContents:
+        """Read a project's contents, and the current ones of others that it declares `external`.
+
+        Raises:
+            PermissionDenied: The user may not give the project one of those.
+        """
+        snapshot = self._environment.mirror.snapshot
+        record = snapshot.projects.get(spec.name)
+        keys = {
+            (ref.kind, ref.key): content_key(spec.name, ref.kind, ref.key, ref.digest)
+            for ref in (record.contents if record else ())
+        }
+        for owner, ref in NameOwnership(snapshot, spec.name, user).find_content_sources(spec):
+            keys[ref.kind, f"name:{ref.name}"] = content_key(owner, ref.kind, ref.key, ref.digest)
+        contents = {name: await self._read_and_decrypt(key) for name, key in keys.items()}
+        return {
+            lookup_key: content for lookup_key, content in contents.items() if content is not None
+        }
+
+    async def read_credentials(self, project: str, registry: str) -> bytes:
+        """Return the credentials that a project has for a registry; empty: none."""
+        return await self.read_content(project, ContentKind.REGISTRY_AUTH, registry) or b""
+
+    async def read_content(self, project: str, kind: ContentKind, key: str) -> bytes | None:
+        """Return one content of a project; None: it has none of that key."""
+        record = self._environment.mirror.snapshot.projects.get(project)
+        for ref in record.contents if record else ():
+            if (ref.kind, ref.key) == (kind, key):
+                stored = await self._read_and_decrypt(
+                    content_key(project, ref.kind, ref.key, ref.digest)
+                )
+                return stored.content if stored else None
+        return None
+
+    async def read_secret_times(self, project: ProjectRecord) -> tuple[SecretTime, ...]:
+        """Return when each secret of a project was stored, without decrypting any."""
+        times = []
+        for ref in project.contents:
+            if ref.kind is not ContentKind.SECRET:
+                continue
+            key = content_key(project.spec.name, ref.kind, ref.key, ref.digest)
+            if item := (await self._environment.store.get(key)).item:
+                times.append(SecretTime(ref.key, decode_as(item, ContentRecord).created_unix_s))
+        return tuple(times)
+
+    async def write_all(self, puts: Iterable[Put]) -> dict[str, StoreRevision]:
+        """Store contents one by one, and return when each was stored, by key.
+
+        Until a project refers to them they have no effect.
+        """
+        stored = {}
+        for put in puts:
+            outcome = await self._environment.store.commit(Txn((), (put,)))
+            stored[put.key] = outcome.revision
+        return stored
+
+    async def _read_and_decrypt(self, key: str) -> ContentRecord | None:
+        item = (await self._environment.store.get(key)).item
+        return self._environment.sealer.unseal(decode_as(item, ContentRecord)) if item else None

@@ -1,0 +1,95 @@
+"""Checks the names and ports of a changed project, and stores the owners of those that it borrows.
+
+A whole apply is checked completely. Partial applies and reverts are checked for what they begin to
+use, so a project that has lost an owner's consent can still be scaled, restarted and rolled back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import replace
+from typing import NamedTuple
+
+from dray.model import MountKind, ProjectSpec, ServiceSpec
+from dray.scheduler.commands.core.ownership.claims import (
+    Claim,
+    ClaimKind,
+    list_host_claims,
+    list_resource_claims,
+)
+from dray.scheduler.commands.core.ownership.names import NameOwnership
+from dray.scheduler.commands.core.ownership.ports import check_tenant_ports
+from dray.scheduler.commands.core.ownership.rights import WriterRights
+from dray.scheduler.commands.core.ownership.routes import identify_route
+from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.snapshot import Snapshot
+
+__all__ = ["CheckedProject", "check_ownership"]
+
+
+class CheckedProject(NamedTuple):
+    """The record to store, and whether its write must exclude other projects' new claims."""
+
+    record: ProjectRecord
+    has_new_claims: bool
+
+
+def check_ownership(
+    snapshot: Snapshot,
+    user: str,
+    record: ProjectRecord,
+    services: Collection[ServiceSpec],
+    whole: ProjectSpec | None = None,
+) -> CheckedProject:
+    """Refuse a change that uses what another project owns.
+
+    Args:
+        snapshot: The stored state.
+        user: The caller.
+        record: The project afterwards.
+        services: All of its services afterwards.
+        whole: The requested project, if this is a whole apply.
+
+    Raises:
+        DrayError: With the path of the entry in `context["field"]`.
+    """
+    project = record.spec.name
+    stored = snapshot.projects.get(project) or ProjectRecord(ProjectSpec(project))
+    before = [service.spec for service in services_of(snapshot, project).values()]
+    old_claims, claims = _list_claims(stored.spec, before), _list_claims(record.spec, services)
+    declared = set(map(_identify_claim, old_claims))
+    used = {_identify_claim(claim) for claim in _select_used(old_claims, before)}
+    added = [claim for claim in claims if _identify_claim(claim) not in declared]
+    added += [c for c in _select_used(claims, services) if _identify_claim(c) not in used]
+    ownership = NameOwnership(snapshot, project, user)
+    requested = _list_claims(whole, whole.services) if whole else []
+    ownership.check_claims(dict.fromkeys([*added, *requested]))
+    old_ports = {port for spec in before for port in spec.ports}
+    ports = [(spec.name, port) for spec in services for port in spec.ports if port not in old_ports]
+    rights = WriterRights(snapshot, project, user)
+    if ports and rights.is_tenant:
+        check_tenant_ports(snapshot, ports, rights)
+    has_new_claims = bool(ports) or any(claim.route or ownership.can_race(claim) for claim in added)
+    return CheckedProject(replace(record, borrowed=ownership.list_borrowed(claims)), has_new_claims)
+
+
+def _list_claims(spec: ProjectSpec, services: Iterable[ServiceSpec]) -> list[Claim]:
+    return [*list_resource_claims(spec), *list_host_claims(spec.name, services)]
+
+
+def _identify_claim(claim: Claim) -> tuple[object, ...]:
+    return identify_route(claim) if claim.route else (claim.kind, claim.name, claim.is_external)
+
+
+def _select_used(claims: Iterable[Claim], services: Iterable[ServiceSpec]) -> list[Claim]:
+    """Return the resources that services use; a record also keeps those of stopping tasks."""
+    keys: set[tuple[ClaimKind, str]] = set()
+    for service in services:
+        container = service.task.container
+        volumes = (mount for mount in container.mounts if mount.kind is MountKind.VOLUME)
+        keys.update((ClaimKind.NETWORK, nic.network) for nic in service.task.networks)
+        keys.update((ClaimKind.VOLUME, mount.source) for mount in volumes)
+        keys.update((ClaimKind.CONFIG, mount.source) for mount in container.configs)
+        keys.update((ClaimKind.SECRET, mount.source) for mount in container.secrets)
+    return [claim for claim in claims if (claim.kind, claim.key) in keys]

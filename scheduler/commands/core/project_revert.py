@@ -1,0 +1,130 @@
+"""Undoes the last apply of a project, as one partial apply of what that replaced.
+
+Services, configs, networks and volume definitions go back; services that it created are removed.
+Secrets keep their values, because the old ones may be revoked, and volumes keep their data.
+Backup policies go back too, but one that it added stays, and `keep` is never lowered.
+Volumes keep their `copies` and `every`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dray.cluster.revisions import build_rollback_spec, may_have_served_traffic
+from dray.errors import FailedPrecondition, InvalidRequest
+from dray.model import (
+    ProjectSource,
+    RevisionOutcome,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+    ServiceSpec,
+    VolumeLoss,
+)
+from dray.names import check_project_name
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
+from dray.scheduler.commands.core.rules.replication import with_current_replication
+from dray.scheduler.state.core.lookup import find_project, revisions_of
+from dray.scheduler.store.core.records import ServiceUndo
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import ChangeKind, RevertProjectResponse, ServiceChange
+
+__all__ = ["revert_project"]
+
+
+def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draft:
+    """Undo the last apply of a project, completely or not at all.
+
+    Raises:
+        DrayError: There is nothing to undo, or the earlier release can no longer run.
+    """
+    record = find_project(snapshot, check_project_name(project))
+    undo = record.undo
+    if undo is None or _created_all_services(snapshot, project, undo.services):
+        raise FailedPrecondition(
+            f"project {project} has no earlier release on record",
+            hint=f"`dray revert {project}/SERVICE` reverts one service",
+        )
+    entries = [entry for entry in undo.services if entry.service_revision]
+    targets = {entry.service: _revert_target(snapshot, project, entry) for entry in entries}
+    specs = tuple(_reverted_spec(snapshot, entry, targets[entry.service]) for entry in entries)
+    created = (entry.service for entry in undo.services if not entry.service_revision)
+    volumes = with_current_replication(undo.parts.volumes, record.spec.volumes)
+    wanted = ApplyRequest(
+        replace(undo.parts, services=specs, volumes=volumes),
+        undo.contents,
+        is_partial=True,
+        removed_paths=frozenset(f"services.{name}" for name in created),
+        reverted_from={name: target.revision for name, target in targets.items()},
+        # An empty source says "unknown": that of the undone apply must not stay.
+        source=undo.source or (ProjectSource() if record.source else None),
+    )
+
+    def reply(revision: int, changes: tuple[ServiceChange, ...]) -> RevertProjectResponse:
+        if all(change.kind in (ChangeKind.UNCHANGED, ChangeKind.KEPT) for change in changes):
+            raise FailedPrecondition(
+                f"undoing the last `dray up` of {project} would change nothing",
+                hint=f"secrets are never reverted; `dray revert {project}/SERVICE` goes back "
+                "further",
+            )
+        return RevertProjectResponse(
+            revision=revision,
+            services=tuple(change for change in changes if change.kind is not ChangeKind.KEPT),
+            kept_secrets=tuple(secret.key for secret in record.spec.secrets),
+        )
+
+    try:
+        return apply_project(snapshot, wanted, call, reply)
+    except InvalidRequest as error:
+        raise FailedPrecondition(
+            f"the earlier release of {project} can no longer run: {error.message}",
+            hint="nothing was changed; deploy its file with `dray up`",
+        ) from error
+
+
+def _created_all_services(
+    snapshot: Snapshot, project: str, entries: tuple[ServiceUndo, ...]
+) -> bool:
+    """Return whether undoing would leave the project without services."""
+    names = {key.service for key in snapshot.services if key.project == project}
+    is_all_new = not any(entry.service_revision for entry in entries)
+    return is_all_new and names <= {entry.service for entry in entries}
+
+
+def _revert_target(snapshot: Snapshot, project: str, entry: ServiceUndo) -> ServiceRecord:
+    """Return a service's revision from before the apply, or the last earlier one that served."""
+    name = f"{project}/{entry.service}"
+    key = ServiceKey(project, entry.service)
+    before = snapshot.service_revision(key, ServiceRevision(entry.service_revision))
+    if before is None:
+        raise FailedPrecondition(
+            f"revision {entry.service_revision} of {name} is no longer kept",
+            hint="nothing was changed; deploy the earlier file with `dray up`",
+        )
+    if may_have_served_traffic(before, ()):
+        return before
+    kept = revisions_of(snapshot, before)
+    served = (
+        record
+        for record in kept
+        if may_have_served_traffic(record, kept) and not record.spec.is_stopped
+    )
+    target = next(served, before)
+    if target.outcome is RevisionOutcome.FAILED:
+        raise FailedPrecondition(
+            f"no earlier revision of {name} has served",
+            hint=f"nothing was changed; see `dray history {name}`",
+        )
+    return target
+
+
+def _reverted_spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord) -> ServiceSpec:
+    """Return what a service goes back to; scaling since the apply is not undone."""
+    newest = snapshot.services.get(ServiceKey(target.project, entry.service))
+    if newest is None:
+        waiting = replace(target.spec.dray, volume_loss=VolumeLoss.WAIT, volume_loss_max_s=0.0)
+        return replace(target.spec, dray=waiting)
+    spec, mode = build_rollback_spec(target.spec, newest.spec), newest.spec.mode
+    keeps_replicas = mode.replicas != entry.replicas or spec.is_stopped
+    return spec.scaled(mode.replicas) if keeps_replicas and spec.mode.kind is mode.kind else spec

@@ -1,0 +1,847 @@
+"""Drafts the writes that apply, remove, scale, restart and revert a project's services.
+
+A draft that conflicts with another write is made again from a newer snapshot.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
+from dray.errors import FailedPrecondition, InvalidRequest
+from dray.model import (
+    JOB_KINDS,
+    ConfigSpec,
+    ContentKind,
+    ContentRef,
+    MountKind,
+    NetworkSpec,
+    ProjectSource,
+    ProjectSpec,
+    RevisionOutcome,
+    SecretSpec,
+    ServiceKey,
+    ServiceRecord,
+    ServiceSpec,
+    VolumeSpec,
+)
+from dray.names import check_project_name
+from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.commands.core.ownership.project_check import check_ownership
+from dray.scheduler.commands.core.rules.autoscaled_replicas import (
+    check_autoscale_bounds,
+    services_with_current_replicas,
+    with_current_replicas,
+)
+from dray.scheduler.commands.core.rules.backups import with_merged_backups
+from dray.scheduler.commands.core.rules.checks import (
+    REPLICAS_MAX,
+    check_project,
+    check_replica_capacity,
+)
+from dray.scheduler.commands.core.rules.contents import without_services_and_contents
+from dray.scheduler.commands.core.rules.encryption import check_encrypted_networks
+from dray.scheduler.commands.core.rules.image_pins import with_image_pins
+from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
+from dray.scheduler.commands.core.rules.replication import check_replication_conflicts
+from dray.scheduler.commands.core.rules.undo import build_undo_record
+from dray.scheduler.commands.core.rules.volumes import allow_conversions, resolve_volume_names
+from dray.scheduler.commands.core.rules.writers import check_orphan_takeover
+from dray.scheduler.commands.core.transaction import ReplyMaker, ServiceEdit, project_draft
+from dray.scheduler.planning.rollout.advance import target_revision
+from dray.scheduler.state.core.changes import service_changes
+from dray.scheduler.state.core.lookup import (
+    find_project,
+    find_revision,
+    find_service,
+    refuse_if_unreadable,
+    services_of,
+)
+from dray.scheduler.state.core.outcomes import RevisionOutcomes
+from dray.scheduler.store.core.keys import project_key
+from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import (
+    ApplyProjectResponse,
+    ChangeKind,
+    RemoveProjectResponse,
+    RestartServicesResponse,
+    RevertServiceResponse,
+    RolloutState,
+    ScaleServicesResponse,
+    SpecChange,
+)
+
+__all__ = [
+    "ApplyRequest",
+    "apply_project",
+    "has_failed_rollout_or_job",
+    "remove_project",
+    "restart_services",
+    "revert_service",
+    "scale_services",
+]
+
+_Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
+_PROJECT_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
+_CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
+_ABANDONED_ROLLOUT_STATES: Final = frozenset(
+    {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ApplyRequest:
+    """The arguments of an apply.
+
+    Attributes:
+        spec: The project.
+        contents: Its configs, secrets and credentials, already stored.
+        remove_absent_services: Remove services that the project no longer has.
+        force_replace: Replace unchanged tasks too.
+        is_partial: Everything that `spec` does not mention stays as it is.
+        removed_paths: For a partial apply, what to remove, such as "services.web" or "secrets.pw".
+        reverted_from: If it undoes an apply, the restored revisions by service; else None.
+        source: The files that `spec` was loaded from; None: the stored source stays.
+        orphans: The deployed services that those files do not have; empty if unknown.
+    """
+
+    spec: ProjectSpec
+    contents: tuple[ContentRef, ...] = ()
+    remove_absent_services: bool = False
+    force_replace: bool = False
+    is_partial: bool = False
+    removed_paths: frozenset[str] = frozenset()
+    reverted_from: Mapping[str, int] | None = None
+    source: ProjectSource | None = None
+    orphans: frozenset[str] = frozenset()
+
+
+# --- apply ---
+
+
+def apply_project(
+    snapshot: Snapshot, wanted: ApplyRequest, call: WriteContext, reply_of: ReplyMaker | None = None
+) -> Draft:
+    """Draft the apply of a project; `reply_of` builds a response other than an apply's.
+
+    Raises:
+        DrayError: It is refused; the message says why.
+    """
+    project = wanted.spec.name
+    record = _load_project_for_write(snapshot, project, call)
+    before = services_of(snapshot, project)
+    others = _specs_in_use(snapshot, project, call)
+    requested_networks = {network.key for network in wanted.spec.networks}
+    wanted = _complete_partial_apply(record, wanted, before, others)
+    checked = _without_stored_network_options(wanted.spec, requested_networks)
+    check_project(checked, before)
+    check_encrypted_networks(snapshot.cluster, checked.networks)
+    check_replica_capacity(snapshot, project, wanted.spec.services)
+    _refuse_if_being_removed(record)
+    services = tuple(services_with_current_replicas(with_image_pins(wanted.spec, before), before))
+    spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
+    absent = before.keys() - {service.name for service in spec.services}
+    removed = (
+        absent
+        if wanted.remove_absent_services
+        else absent & _removed_in_section(wanted, "services")
+    )
+    prepared = _prepare_services(snapshot, spec, before, removed)
+    effects = _diff_services(record, before, spec, prepared, wanted.contents)
+    replaced = {name for name, (kind, _) in effects.items() if kind is ChangeKind.REPLACED}
+    forced = (
+        set(prepared)
+        if wanted.force_replace
+        else _dependents_to_restart(prepared.values(), replaced)
+    )
+    # An apply retries what has failed. A revert does not: tasks that were rolled back serve.
+    if wanted.reverted_from is None:
+        forced |= {
+            name
+            for name in prepared.keys() & before.keys()
+            if _needs_retry(snapshot, before[name], call, is_replaced=name in replaced)
+        }
+    edits = {
+        name: _service_edit(before.get(name), service, effects.get(name), is_forced=name in forced)
+        for name, service in prepared.items()
+    }
+    for name in absent:
+        edits[name] = ServiceEdit(ChangeKind.REMOVED if name in removed else ChangeKind.KEPT)
+    kept = [before[name].spec for name in sorted(absent - removed)]
+    merged = _merge_record_spec(record, spec, wanted, others, kept)
+    if wanted.reverted_from is None:
+        check_replication_conflicts(record, before, merged.volumes, spec.services, kept)
+    after = dataclasses.replace(
+        record or ProjectRecord(spec),
+        spec=merged,
+        contents=_merged_contents(record, merged, wanted.contents),
+        source=wanted.source or (record.source if record else None),
+    )
+    undo = None
+    if wanted.reverted_from is not None:
+        for name, number in wanted.reverted_from.items():
+            edits[name] = dataclasses.replace(edits[name], reverted_from=number)
+    elif record is not None:
+        undo = build_undo_record(snapshot, record, after, edits, call)
+    after = dataclasses.replace(after, undo=undo)
+    reply_of = reply_of or _services_reply_maker(ApplyProjectResponse)
+    whole = None if wanted.is_partial else spec
+    draft = _draft_checked_write(snapshot, call, after, edits, reply_of, whole)
+    check_orphan_takeover(snapshot, draft.snapshot_after, project, wanted.orphans & absent)
+    return draft if wanted.reverted_from is not None else allow_conversions(snapshot, draft)
+
+
+def _draft_checked_write(
+    snapshot: Snapshot,
+    call: WriteContext,
+    record: ProjectRecord,
+    edits: Mapping[str, ServiceEdit],
+    reply_of: ReplyMaker,
+    whole: ProjectSpec | None = None,
+) -> Draft:
+    """Draft a write that can add names or ports; `whole` is the project of a whole apply."""
+    services = {name: old.spec for name, old in services_of(snapshot, record.spec.name).items()}
+    for name, edit in edits.items():
+        if edit.spec is not None:
+            services[name] = edit.spec
+        elif edit.kind is ChangeKind.REMOVED:
+            del services[name]
+    record, has_new_claims = check_ownership(snapshot, call.user, record, services.values(), whole)
+    return project_draft(snapshot, call, record, edits, reply_of, has_new_claims=has_new_claims)
+
+
+def _without_stored_network_options(
+    spec: ProjectSpec, requested_networks: Collection[str] = ()
+) -> ProjectSpec:
+    """Return a project for validation; existing networks may have options that are now refused."""
+    networks = tuple(
+        network
+        if network.key in requested_networks
+        else dataclasses.replace(network, driver_opts=())
+        for network in spec.networks
+    )
+    return dataclasses.replace(spec, networks=networks)
+
+
+def _complete_partial_apply(
+    record: ProjectRecord | None,
+    wanted: ApplyRequest,
+    before: Mapping[str, ServiceRecord],
+    others: Iterable[ServiceSpec],
+) -> ApplyRequest:
+    """Return a partial apply merged with the rest of the stored project and its contents.
+
+    Args:
+        record: The project as it is.
+        wanted: What is asked for.
+        before: Its services.
+        others: Those, and what its tasks still run.
+
+    Raises:
+        InvalidRequest: What is to be removed is in no section of a project.
+        FailedPrecondition: Something is removed that is in use. If only tasks use it that are being
+            replaced, the call can be repeated until they have ended.
+    """
+    if not wanted.is_partial:
+        return wanted
+    for path in sorted(wanted.removed_paths):
+        if path.partition(".")[0] not in _PROJECT_SECTIONS:
+            raise InvalidRequest(
+                f"{path!r} is not a part of a project",
+                hint="write it as services.web or secrets.password",
+                context={"field": "removed"},
+            )
+    if record is None:
+        return wanted
+    _refuse_removal_in_use(wanted, [service.spec for service in before.values()], is_for_long=True)
+    _refuse_removal_in_use(wanted, others, is_for_long=False)
+    old, new = record.spec, wanted.spec
+    spec = dataclasses.replace(
+        old,
+        services=new.services,
+        backups=new.backups,  # merged later, when the remaining services are known
+        networks=_merge_by_key(
+            _without_keys(old.networks, _removed_in_section(wanted, "networks")), new.networks
+        ),
+        volumes=_merge_by_key(
+            _without_keys(old.volumes, _removed_in_section(wanted, "volumes")), new.volumes
+        ),
+        configs=_merge_by_key(
+            _without_keys(old.configs, _removed_in_section(wanted, "configs")), new.configs
+        ),
+        secrets=_merge_by_key(
+            _without_keys(old.secrets, _removed_in_section(wanted, "secrets")), new.secrets
+        ),
+    )
+    contents = _merged_contents(record, spec, wanted.contents)
+    return dataclasses.replace(wanted, spec=spec, contents=contents)
+
+
+def _refuse_removal_in_use(
+    wanted: ApplyRequest, services: Iterable[ServiceSpec], *, is_for_long: bool
+) -> None:
+    for section, used in _entries_used_by_services(services).items():
+        if in_use := sorted(_removed_in_section(wanted, section) & used.keys()):
+            by = "service" if is_for_long else "stopping tasks of service"
+            raise FailedPrecondition(
+                f"{section}.{in_use[0]} is in use by {by} {used[in_use[0]]}",
+                retryable=not is_for_long,
+                hint="remove it there first" if is_for_long else "try again",
+                context={"field": f"{section}.{in_use[0]}"},
+            )
+
+
+def _removed_in_section(wanted: ApplyRequest, section: str) -> frozenset[str]:
+    """Return the names that the apply removes from a section."""
+    parts = (path.partition(".") for path in wanted.removed_paths)
+    return frozenset(name for path_section, _, name in parts if path_section == section)
+
+
+def _without_keys(entries: tuple[_Entry, ...], removed: Collection[str]) -> tuple[_Entry, ...]:
+    return tuple(entry for entry in entries if entry.key not in removed)
+
+
+def _entries_used_by_services(services: Iterable[ServiceSpec]) -> dict[str, dict[str, str]]:
+    """Return the entries that services use, by section and key, with one user's name each."""
+    used: dict[str, dict[str, str]] = {
+        "networks": {}, "volumes": {}, "configs": {}, "secrets": {}
+    }  # fmt: skip
+    for service in services:
+        container = service.task.container
+        volumes = [mount for mount in container.mounts if mount.kind is MountKind.VOLUME]
+        used["volumes"] |= {mount.source: service.name for mount in volumes}
+        used["networks"] |= {
+            attachment.network: service.name for attachment in service.task.networks
+        }
+        used["configs"] |= {mount.source: service.name for mount in container.configs}
+        used["secrets"] |= {mount.source: service.name for mount in container.secrets}
+    return used
+
+
+def _prepare_services(
+    snapshot: Snapshot,
+    spec: ProjectSpec,
+    before: Mapping[str, ServiceRecord],
+    removed: Collection[str],
+) -> dict[str, ServiceSpec]:
+    """Return the services as they will be stored: ports chosen, the counter of restarts kept."""
+    if removed:  # their ports may go to the others
+        remaining = {
+            key: record
+            for key, record in snapshot.services.items()
+            if key.project != spec.name or key.service not in removed
+        }
+        snapshot = dataclasses.replace(snapshot, services=remaining)
+    return {
+        service.name: _with_force_counter(
+            service, max(service.task.force, before[service.name].spec.task.force)
+        )
+        if service.name in before
+        else service
+        for service in assign_published_ports(snapshot, spec.name, spec.services)
+    }
+
+
+def _diff_services(
+    record: ProjectRecord | None,
+    before: Mapping[str, ServiceRecord],
+    spec: ProjectSpec,
+    requested: Mapping[str, ServiceSpec],
+    contents: Sequence[ContentRef],
+) -> dict[str, tuple[ChangeKind, tuple[SpecChange, ...]]]:
+    """Return what happens to each service that changes, and why."""
+    old = None
+    if record is not None:
+        old = _spec_for_diff(
+            record.spec, (service.spec for service in before.values()), record.contents
+        )
+    return service_changes(
+        old, _spec_for_diff(without_services_and_contents(spec), requested.values(), contents)
+    )
+
+
+def _spec_for_diff(
+    spec: ProjectSpec, services: Iterable[ServiceSpec], contents: Sequence[ContentRef]
+) -> ProjectSpec:
+    """Return a whole project in which the digest of a content stands for the content."""
+    digests = {(ref.kind, ref.key): ref.digest for ref in contents}
+    return dataclasses.replace(
+        spec,
+        services=tuple(sorted(services, key=lambda service: service.name)),
+        configs=tuple(
+            dataclasses.replace(config, content=digests.get((ContentKind.CONFIG, config.key), b""))
+            for config in spec.configs
+        ),
+        secrets=tuple(
+            dataclasses.replace(secret, content=digests.get((ContentKind.SECRET, secret.key), b""))
+            for secret in spec.secrets
+        ),
+    )
+
+
+def _dependents_to_restart(services: Iterable[ServiceSpec], replaced: Iterable[str]) -> set[str]:
+    """Return the services to restart because one that they depend on (`restart: true`) is replaced.
+
+    Args:
+        services: All of the project's.
+        replaced: Names of those that are replaced for their own sake.
+    """
+    dependents: dict[str, set[str]] = {}
+    for service in services:
+        for dependency in service.depends_on:
+            if dependency.restart:
+                dependents.setdefault(dependency.service, set()).add(service.name)
+    to_restart: set[str] = set()
+    queue = list(replaced)
+    while queue:
+        fresh = dependents.get(queue.pop(), set()) - to_restart
+        to_restart |= fresh
+        queue += fresh
+    return to_restart
+
+
+def _needs_retry(
+    snapshot: Snapshot, record: ServiceRecord, call: WriteContext, *, is_replaced: bool
+) -> bool:
+    """Return whether an apply must force new tasks because the service's last attempt failed."""
+    key = ServiceKey(record.project, record.spec.name)
+    if call.has_service_failed is not None and call.has_service_failed(key):
+        return True
+    # A changed file replaces the failed revision anyway, and may match tasks that were rolled back.
+    if is_replaced and record.spec.mode.kind not in JOB_KINDS:
+        return False
+    return has_failed_rollout_or_job(snapshot, key)
+
+
+def has_failed_rollout_or_job(snapshot: Snapshot, key: ServiceKey) -> bool:
+    """Return whether a service's newest rollout was abandoned, or a slot of the job has failed.
+
+    A user who then applies the same file has fixed the cause (a missing image, a database that was
+    down) and wants a retry: the service is replaced although nothing in it has changed.
+    """
+    record = snapshot.services.get(key)
+    if record is None:
+        return False
+    rollout = snapshot.rollouts.get(key)
+    if (
+        rollout is not None
+        and rollout.to_revision == record.revision
+        and rollout.state in _ABANDONED_ROLLOUT_STATES
+    ):
+        return True
+    return record.spec.mode.kind in JOB_KINDS and any(
+        slot.service_key == key
+        and verdict.exit_code != 0
+        and verdict.service_revision == record.revision
+        for slot, verdict in snapshot.job_verdicts.items()
+    )
+
+
+def _service_edit(
+    old: ServiceRecord | None,
+    service: ServiceSpec,
+    effect: tuple[ChangeKind, tuple[SpecChange, ...]] | None,
+    *,
+    is_forced: bool,
+) -> ServiceEdit:
+    """Return what applying a service does to it."""
+    if old is None:
+        return ServiceEdit(ChangeKind.CREATED, service)
+    if effect is None and not is_forced:
+        return ServiceEdit(ChangeKind.UNCHANGED)
+    kind, changes = effect or (ChangeKind.REPLACED, ())
+    # An older revision that still runs, or may be restored, could have an identical task spec.
+    has_other_content = any(_CONTENT_PATH_PATTERN.fullmatch(change.path) for change in changes)
+    needs_force = has_other_content or _has_same_task_spec(service, old.spec)
+    if is_forced or (kind is ChangeKind.REPLACED and needs_force):
+        kind = ChangeKind.REPLACED
+        # Swarm API clients choose the number, and expect to read it back.
+        service = _with_force_counter(service, max(service.task.force, old.spec.task.force + 1))
+    return ServiceEdit(kind, service, changes, is_restart=effect is None)
+
+
+def _has_same_task_spec(service: ServiceSpec, old: ServiceSpec) -> bool:
+    """Return whether the task spec is unchanged, so that only `force` can trigger a replacement.
+
+    A changed config, secret, volume or service mode is not part of the task spec.
+    """
+    return dataclasses.replace(service.task, restart=old.task.restart) == old.task
+
+
+def _specs_in_use(snapshot: Snapshot, project: str, call: WriteContext) -> list[ServiceSpec]:
+    """Return the specs that the project's tasks run now, or may be rolled back to."""
+    services = services_of(snapshot, project, with_runs=True)
+    specs = [record.spec for record in services.values()]
+    for (key, number), record in snapshot.revisions.items():
+        if key.project != project:
+            continue
+        rollout = snapshot.rollouts.get(key)
+        is_open = rollout is not None and rollout.state is not RolloutState.COMPLETED
+        is_rollback_target = is_open and rollout is not None and rollout.from_revision == number
+        if is_rollback_target or (
+            call.revisions_in_use is not None and number in call.revisions_in_use(key)
+        ):
+            specs.append(record.spec)
+    return specs
+
+
+def _merge_record_spec(
+    record: ProjectRecord | None,
+    spec: ProjectSpec,
+    wanted: ApplyRequest,
+    others: Iterable[ServiceSpec],
+    kept: Sequence[ServiceSpec],
+) -> ProjectSpec:
+    """Return the record's spec after an apply; `kept` are the services that it leaves alone."""
+    has_kept = bool(kept) and not wanted.is_partial  # a partial apply is merged already
+    return with_merged_backups(
+        _merge_project_spec(record, spec, others, has_kept=has_kept),
+        record.spec.backups if record else (),
+        spec,
+        kept,
+        is_partial=wanted.is_partial,
+        is_revert=wanted.reverted_from is not None,
+    )
+
+
+def _merge_project_spec(
+    record: ProjectRecord | None,
+    spec: ProjectSpec,
+    others: Iterable[ServiceSpec],
+    *,
+    has_kept: bool,
+) -> ProjectSpec:
+    """Return the project-level spec, keeping old networks, configs and secrets that are in use.
+
+    Old volumes stay only if some services are kept; `down --volumes` removes a project's volumes.
+    """
+    new = without_services_and_contents(spec)
+    if record is None:
+        return new
+    old, tasks = record.spec, [other.task for other in others]
+    networks = {attachment.network for task in tasks for attachment in task.networks}
+    configs = {mount.source for task in tasks for mount in task.container.configs}
+    secrets = {mount.source for task in tasks for mount in task.container.secrets}
+    return dataclasses.replace(
+        new,
+        networks=_merge_by_key(tuple(n for n in old.networks if n.key in networks), new.networks),
+        volumes=_merge_by_key(old.volumes, new.volumes) if has_kept else new.volumes,
+        configs=_merge_by_key(tuple(c for c in old.configs if c.key in configs), new.configs),
+        secrets=_merge_by_key(tuple(s for s in old.secrets if s.key in secrets), new.secrets),
+    )
+
+
+def _merge_by_key(old: tuple[_Entry, ...], new: tuple[_Entry, ...]) -> tuple[_Entry, ...]:
+    """Return the entries of both, those of `new` where both have a key, sorted by key."""
+    named = {entry.key for entry in new}
+    kept = tuple(entry for entry in old if entry.key not in named)
+    return tuple(sorted(kept + new, key=lambda entry: entry.key))
+
+
+def _merged_contents(
+    record: ProjectRecord | None, spec: ProjectSpec, contents: tuple[ContentRef, ...]
+) -> tuple[ContentRef, ...]:
+    """Return the contents of a project, with the old ones of entries that only stay."""
+    named = {(ref.kind, ref.key) for ref in contents}
+    stay = {
+        *((ContentKind.CONFIG, config.key) for config in spec.configs),
+        *((ContentKind.SECRET, secret.key) for secret in spec.secrets),
+    } - named
+    old = record.contents if record else ()
+    return (*contents, *(ref for ref in old if (ref.kind, ref.key) in stay))
+
+
+# --- the other writes ---
+
+
+def remove_project(
+    snapshot: Snapshot, project: str, call: WriteContext, *, remove_volumes: bool, tasks: int = 0
+) -> Draft:
+    """Remove all services of a project; its record is deleted when its last task has stopped.
+
+    Args:
+        snapshot: The store as it is.
+        project: The project.
+        call: The call.
+        remove_volumes: Remove its volumes with it.
+        tasks: How many tasks it has, for the reply.
+
+    Raises:
+        DrayError: It does not exist, or has another revision.
+    """
+    _load_project_for_write(snapshot, check_project_name(project), call)
+    record = find_project(snapshot, project)
+    after = dataclasses.replace(
+        record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
+    )
+    volumes = record.spec.volumes if remove_volumes else ()
+    shared = {  # the leader keeps these
+        volume.name
+        for name, other in snapshot.projects.items()
+        if name != project
+        for volume in other.spec.volumes
+    }
+    names = tuple(sorted({volume.name for volume in volumes if not volume.external} - shared))
+    reply = RemoveProjectResponse(tasks=tasks, volumes=names)
+    services = services_of(snapshot, project, with_runs=True)
+    edits = dict.fromkeys(services, ServiceEdit(ChangeKind.REMOVED))
+    return project_draft(snapshot, call, after, edits, lambda *_: reply)
+
+
+def scale_services(
+    snapshot: Snapshot, project: str, replicas: Mapping[str, int], call: WriteContext
+) -> Draft:
+    """Change the numbers of replicas.
+
+    Raises:
+        DrayError: A service does not exist or cannot be scaled, or a number is out of range.
+    """
+    record = _writable_project(snapshot, project, call)
+    if not replicas:
+        raise InvalidRequest("no service is named", hint="write it as SERVICE=REPLICAS")
+    edits = {}
+    for name, wanted in sorted(replicas.items()):
+        old = find_service(snapshot, project, name).spec
+        _check_scalable(old, wanted)
+        check_autoscale_bounds(old, wanted)
+        spec = old.scaled(wanted)
+        check_replica_capacity(snapshot, project, [spec])
+        if spec == old:
+            edits[name] = ServiceEdit(ChangeKind.UNCHANGED)
+        else:
+            change = SpecChange("deploy.replicas", str(old.mode.replicas), str(wanted))
+            edits[name] = ServiceEdit(ChangeKind.UPDATED, spec, (change,))
+    return project_draft(
+        snapshot, call, record, edits, _services_reply_maker(ScaleServicesResponse)
+    )
+
+
+def _check_scalable(spec: ServiceSpec, replicas: int) -> None:
+    if not spec.is_scalable:
+        kind = spec.mode.kind.name.lower().replace("_", "-")
+        raise FailedPrecondition(
+            f"service {spec.name} is {kind}, only replicated services can be scaled",
+            hint="change deploy.mode in the file",
+        )
+    if not 0 <= replicas <= REPLICAS_MAX:
+        raise InvalidRequest(
+            f"{replicas} replicas of {spec.name}: the number must be from 0 to {REPLICAS_MAX}",
+            context={"field": "replicas"},
+        )
+    if spec.dray.singleton and replicas > 1:
+        raise FailedPrecondition(
+            f"service {spec.name} is a singleton, which runs one copy",
+            hint="remove x-dray.singleton from the file",
+        )
+
+
+def restart_services(
+    snapshot: Snapshot, project: str, services: Sequence[str], call: WriteContext
+) -> Draft:
+    """Replace all tasks by new ones of the spec that they run; no service named: of all.
+
+    Services that say so (`depends_on: … restart: true`) go with those that they depend on.
+
+    Raises:
+        DrayError: A service does not exist, or is the run of a job.
+    """
+    record = _writable_project(snapshot, project, call)
+    specs = {
+        name: service_record.spec for name, service_record in services_of(snapshot, project).items()
+    }
+    for name in services:
+        run = find_service(snapshot, project, name).spec.dray.run
+        if run is not None:
+            raise InvalidRequest(f"{name} is a run of a job", hint=f"start {run.job} again instead")
+    named = set(services) or set(specs)
+    edits = {
+        name: _restart_edit(snapshot, record, find_service(snapshot, project, name))
+        for name in named | _dependents_to_restart(specs.values(), named)
+    }
+    reply_of = _services_reply_maker(RestartServicesResponse)
+    if any(edit.reverted_from for edit in edits.values()):
+        return _draft_checked_write(snapshot, call, record, edits, reply_of)
+    return project_draft(snapshot, call, record, edits, reply_of)
+
+
+def _restart_edit(snapshot: Snapshot, record: ProjectRecord, newest: ServiceRecord) -> ServiceEdit:
+    """Return the edit that restarts a service; after a rollback, not with the failed revision."""
+    force = newest.spec.task.force + 1
+    rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
+    running = target_revision(newest, rollout)
+    if running == newest.revision:
+        spec = _with_force_counter(newest.spec, force)
+        return ServiceEdit(ChangeKind.REPLACED, spec, is_restart=True)
+    older = find_revision(snapshot, newest, running).spec
+    if older.mode.kind is newest.spec.mode.kind:  # a rollback keeps the number of replicas
+        older = older.scaled(newest.spec.mode.replicas)
+    spec = _with_force_counter(_prepare_older_spec(snapshot, record, older, newest.spec), force)
+    return ServiceEdit(ChangeKind.REPLACED, spec, reverted_from=running)
+
+
+def revert_service(
+    snapshot: Snapshot, project: str, service: str, to_revision: int | None, call: WriteContext
+) -> Draft:
+    """Give a service the content of an older revision.
+
+    Args:
+        snapshot: The store as it is.
+        project: The project.
+        service: The service.
+        to_revision: The revision; None: the last different one that served, or the one before an
+            update that has stopped half way.
+        call: `if_revision` is the service's revision number.
+
+    Raises:
+        DrayError: The service or the revision does not exist, or the service has another one.
+    """
+    record = _writable_project(snapshot, project, dataclasses.replace(call, if_revision=None))
+    newest = find_service(snapshot, project, service)
+    check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
+    older = _choose_revert_target(snapshot, newest, to_revision, call)
+    prepared = _prepare_older_spec(snapshot, record, older.spec, newest.spec)
+    changed = service_changes(
+        dataclasses.replace(record.spec, services=(newest.spec,)),
+        dataclasses.replace(record.spec, services=(prepared,)),
+    )
+    edit = ServiceEdit(ChangeKind.UNCHANGED)
+    if service in changed:
+        kind, changes = changed[service]
+        if kind is ChangeKind.REPLACED and _has_same_task_spec(prepared, newest.spec):
+            prepared = _with_force_counter(prepared, newest.spec.task.force + 1)
+        edit = ServiceEdit(kind, prepared, changes, older.revision)
+    elif newest.reverted_from and has_failed_rollout_or_job(snapshot, ServiceKey(project, service)):
+        prepared = _with_force_counter(prepared, newest.spec.task.force + 1)  # retries that revert
+        edit = ServiceEdit(ChangeKind.REPLACED, prepared, (), older.revision)
+    kept = [old.spec for name, old in services_of(snapshot, project).items() if name != service]
+    request = ProjectSpec(project, (prepared,))
+    merged = with_merged_backups(
+        record.spec, record.spec.backups, request, kept, is_partial=True, is_revert=True
+    )
+    return _draft_checked_write(
+        snapshot,
+        call,
+        dataclasses.replace(record, spec=merged),
+        {service: edit},
+        lambda _, changes: RevertServiceResponse(service=changes[0]),
+    )
+
+
+def _prepare_older_spec(
+    snapshot: Snapshot, record: ProjectRecord, older: ServiceSpec, newest: ServiceSpec
+) -> ServiceSpec:
+    """Return an older revision's spec as it is stored again.
+
+    Raises:
+        DrayError: Its ports are taken, or something that it needs is gone.
+    """
+    spec = build_rollback_spec(with_current_replicas(older, newest), newest)
+    (prepared,) = assign_published_ports(snapshot, record.spec.name, [spec])
+    _check_references(record.spec, prepared)
+    return prepared
+
+
+def _choose_revert_target(
+    snapshot: Snapshot, newest: ServiceRecord, wanted: int | None, call: WriteContext
+) -> ServiceRecord:
+    """Return the revision to go back to.
+
+    Raises:
+        NotFound: The revision with that number is not kept.
+        FailedPrecondition: No number is given, and no earlier revision served.
+    """
+    if wanted is not None:
+        return find_revision(snapshot, newest, wanted)
+    name = f"{newest.project}/{newest.spec.name}"
+    kept = RevisionOutcomes(snapshot, call.observed_outcome).revision_history(newest)
+    rollout = snapshot.rollouts.get(ServiceKey(newest.project, newest.spec.name))
+    if rollout is not None and _is_paused_or_in_canary(rollout):
+        before = find_revision(snapshot, newest, rollout.from_revision)
+        if before.outcome is not RevisionOutcome.FAILED:
+            return before
+    if len(kept) < 2:
+        raise FailedPrecondition(
+            f"service {newest.spec.name} has only revision {newest.revision}",
+            hint="there is nothing to go back to",
+        )
+    target = choose_rollback_revision(kept)
+    if target is None:
+        raise FailedPrecondition(
+            f"no earlier revision of {name} that differs from the current one has served",
+            hint=f"see `dray history {name}`; `dray revert {name} REVISION` deploys one anyway",
+        )
+    return target
+
+
+def _is_paused_or_in_canary(rollout: RolloutVerdict) -> bool:
+    """Return whether a rollout is paused or in a canary step, so that two revisions run."""
+    is_canary = rollout.canary is not None and rollout.canary.step > 0
+    is_running = rollout.state is RolloutState.RUNNING and is_canary
+    return is_running or rollout.state is RolloutState.PAUSED
+
+
+def _check_references(project: ProjectSpec, service: ServiceSpec) -> None:
+    """Refuse a revision that needs a network, volume, config or secret that is gone."""
+    try:
+        check_project(
+            _without_stored_network_options(dataclasses.replace(project, services=(service,)))
+        )
+    except InvalidRequest as error:
+        raise FailedPrecondition(
+            f"the older revision can no longer run: {error.message}",
+            hint="deploy a file that has it",
+        ) from error
+
+
+# --- shared ---
+
+
+def _load_project_for_write(
+    snapshot: Snapshot, project: str, call: WriteContext
+) -> ProjectRecord | None:
+    """Return a project as it is, if there is one.
+
+    Raises:
+        RevisionConflict: It has another revision than `call.if_revision`.
+        FailedPrecondition: Something that is stored of it cannot be read.
+    """
+    refuse_if_unreadable(snapshot, project=project)
+    revision = snapshot.mod_revisions.get(project_key(project), 0)
+    check_revision(f"project {project}", call.if_revision, revision)
+    return snapshot.projects.get(project)
+
+
+def _writable_project(snapshot: Snapshot, project: str, call: WriteContext) -> ProjectRecord:
+    """Return a project that can be changed.
+
+    Raises:
+        DrayError: It does not exist, is being removed, or is not what the caller has read.
+    """
+    _load_project_for_write(snapshot, check_project_name(project), call)
+    record = find_project(snapshot, project)
+    _refuse_if_being_removed(record)
+    return record
+
+
+def _refuse_if_being_removed(record: ProjectRecord | None) -> None:
+    if record is not None and record.is_removing:
+        raise FailedPrecondition(
+            f"project {record.spec.name} is being removed", hint="wait until it is removed"
+        )
+
+
+def _services_reply_maker(reply: type[Any]) -> ReplyMaker:
+    """Return a function that builds a response with the revision and one entry per service."""
+    return lambda revision, changes: reply(revision=revision, services=changes)
+
+
+def _with_force_counter(service: ServiceSpec, force: int) -> ServiceSpec:
+    """Return a service with a `force` counter; changing it replaces all tasks."""
+    if service.task.force == force:
+        return service
+    return dataclasses.replace(service, task=dataclasses.replace(service.task, force=force))

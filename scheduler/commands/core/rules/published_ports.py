@@ -1,0 +1,196 @@
+"""Allocates published ports, and refuses ports and ingress routes that are already taken.
+
+Two services of one file that want the same are refused before: `dray/compose/checks/acceptance.py`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final
+
+from dray.cluster.ingress import with_ports_of_proxy
+from dray.compose.checks.listeners import PortListeners
+from dray.compose.checks.routes import find_route_conflicts
+from dray.errors import AlreadyExists, ResourceExhausted
+from dray.model import PortProtocol, PublishedPort, PublishMode, ServiceKey, ServiceSpec
+from dray.scheduler.commands.core.rules.route_limits import check_route_limits
+from dray.scheduler.store.core.snapshot import Snapshot
+
+__all__ = ["assign_published_ports"]
+
+DYNAMIC_PORT_RANGE: Final = range(
+    30_000, 32_768
+)  # below Linux's ephemeral ports, as in Docker Swarm
+_Port = tuple[int, PortProtocol]
+_PortOwners = dict[_Port, PortListeners[str]]  # services that have a port, "shop/web"
+
+
+def assign_published_ports(
+    snapshot: Snapshot, project: str, services: Iterable[ServiceSpec]
+) -> list[ServiceSpec]:
+    """Return the services with a port assigned wherever the file leaves the published port open.
+
+    A service keeps the ports that were assigned to it before.
+
+    Args:
+        snapshot: The stored state.
+        project: The project of the services.
+        services: All of the project's requested services.
+
+    Raises:
+        AlreadyExists: Another service has one of the ports or routes, or a host-mode port conflicts
+            with an ingress-mode one.
+        ResourceExhausted: No port is left in the range, or the routes exceed the proxies' limits.
+    """
+    requested = list(services)
+    names = {service.name for service in requested}
+    others = {
+        f"{key.project}/{key.service}": record.spec
+        for key, record in snapshot.services.items()
+        if key.project != project or key.service not in names
+    }
+    others = {owner: _with_reserved_ports(owner, spec) for owner, spec in others.items()}
+    _check_host_port_conflicts(
+        others,
+        project,
+        [_with_reserved_ports(f"{project}/{service.name}", service) for service in requested],
+    )
+    _check_route_conflicts(others, project, requested)
+    check_route_limits(snapshot, project, requested)
+    taken: _PortOwners = {}
+    for owner, spec in others.items():
+        _reserve_ports(taken, owner, spec.ports)
+    for service in requested:
+        fixed = [port for port in service.ports if not _is_dynamic_port(port)]
+        _reserve_ports(taken, f"{project}/{service.name}", fixed)
+    for spec in (*others.values(), *requested):
+        for port in spec.ports:
+            if port.mode is PublishMode.HOST and port.published:
+                for number in range(port.published, (port.published_end or port.published) + 1):
+                    taken.setdefault((number, port.protocol), PortListeners())
+    return [
+        _assign_dynamic_ports(snapshot, ServiceKey(project, service.name), service, taken)
+        for service in requested
+    ]
+
+
+def _with_reserved_ports(owner: str, spec: ServiceSpec) -> ServiceSpec:
+    """Return a service with the ports that it takes from others."""
+    return with_ports_of_proxy(ServiceKey(*owner.split("/", 1)), spec)
+
+
+def _check_route_conflicts(
+    others: Mapping[str, ServiceSpec], project: str, requested: list[ServiceSpec]
+) -> None:
+    """Refuse a host name and path that another service has.
+
+    Raises:
+        AlreadyExists: The message says which.
+    """
+    names = {f"{project}/{service.name}": service for service in requested if service.dray.ingress}
+    if not names:
+        return
+    for owner, _, message in find_route_conflicts((*others.items(), *names.items())):
+        if owner in names:
+            raise AlreadyExists(
+                message,
+                hint="use another host or path",
+                context={"field": f"services.{names[owner].name}.x-dray.ingress"},
+            )
+
+
+def _is_dynamic_port(port: PublishedPort) -> bool:
+    """Return whether dray chooses the port, of all or of a range. With `mode: host` Docker does."""
+    return port.mode is PublishMode.INGRESS and (not port.published or bool(port.published_end))
+
+
+def _reserve_ports(taken: _PortOwners, owner: str, ports: Iterable[PublishedPort]) -> None:
+    for port in ports:
+        if port.mode is not PublishMode.INGRESS or not port.published:
+            continue
+        listeners = taken.setdefault((port.published, port.protocol), PortListeners())
+        other = next(
+            (name for name in listeners.find_conflicts(port.listens_on) if name != owner), ""
+        )
+        listeners.add(port.listens_on, owner)
+        if other:
+            label = f"{port.published}/{port.protocol.name.lower()}"
+            raise AlreadyExists(
+                f"port {label} of {owner} is published by {other} already",
+                hint="publish another port",
+                context={"field": f"services.{owner.partition('/')[2]}.ports"},
+            )
+
+
+def _check_host_port_conflicts(
+    others: Mapping[str, ServiceSpec], project: str, requested: list[ServiceSpec]
+) -> None:
+    """Refuse a port of single nodes that is published on all of them, and the reverse.
+
+    Raises:
+        AlreadyExists: No node could give both.
+    """
+    all_services = {**others, **{f"{project}/{service.name}": service for service in requested}}
+    owners_by_mode: dict[PublishMode, _PortOwners] = {PublishMode.HOST: {}, PublishMode.INGRESS: {}}
+    for owner, spec in all_services.items():
+        for port in spec.ports:
+            if port.published and not port.published_end:
+                key = (port.published, port.protocol)
+                owners_by_mode[port.mode].setdefault(key, PortListeners()).add(
+                    port.listens_on, owner
+                )
+    for service in requested:
+        for port in service.ports:
+            is_host = port.mode is PublishMode.HOST
+            mode = PublishMode.INGRESS if is_host else PublishMode.HOST
+            listeners = owners_by_mode[mode].get((port.published, port.protocol))
+            other = next(listeners.find_conflicts(port.listens_on), "") if listeners else ""
+            if other and not _is_dynamic_port(port):
+                label = f"{port.published}/{port.protocol.name.lower()}"
+                where = "on nodes (`mode: host`)" if not is_host else "on every node"
+                raise AlreadyExists(
+                    f"port {label} of {project}/{service.name} is published {where} by {other}",
+                    hint="publish another port",
+                    context={"field": f"services.{service.name}.ports"},
+                )
+
+
+def _assign_dynamic_ports(
+    snapshot: Snapshot, key: ServiceKey, service: ServiceSpec, taken: _PortOwners
+) -> ServiceSpec:
+    if not any(map(_is_dynamic_port, service.ports)):
+        return service
+    old = snapshot.services.get(key)
+    kept = list(old.spec.ports) if old else []
+    owner = f"{key.project}/{key.service}"
+    ports = []
+    for port in service.ports:
+        if not _is_dynamic_port(port):
+            ports.append(port)
+            continue
+        number = next(_free_port_candidates(port, kept, taken), 0)
+        if not number:
+            raise ResourceExhausted(
+                f"there is no free port to publish port {port.target} of {owner} on",
+                hint="choose a port yourself",
+            )
+        taken[number, port.protocol] = PortListeners()
+        ports.append(dataclasses.replace(port, published=number, published_end=0))
+    return dataclasses.replace(service, ports=tuple(ports))
+
+
+def _free_port_candidates(
+    port: PublishedPort, kept: list[PublishedPort], taken: Collection[_Port]
+) -> Iterator[int]:
+    """Yield free ports for one that was left open: first the one that it had."""
+    numbers = (
+        range(port.published, port.published_end + 1) if port.published_end else DYNAMIC_PORT_RANGE
+    )
+    for old in kept:
+        is_same = (old.target, old.protocol, old.mode) == (port.target, port.protocol, port.mode)
+        if is_same and old.published in numbers and (old.published, old.protocol) not in taken:
+            yield old.published
+    for number in numbers:
+        if (number, port.protocol) not in taken:
+            yield number

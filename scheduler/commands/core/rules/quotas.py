@@ -1,0 +1,150 @@
+"""Enforces a user's quota of CPU, memory and replicas on changes to projects.
+
+Usage is reservations times replicas. Limits do not count, and a service without reservations uses
+only replicas. A global service counts once for each node that it may run on; a job counts the tasks
+that may run at once, even after they finish; an autoscaled service counts its maximum, so that
+scaling never exceeds a quota.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from dray.errors import ResourceExhausted
+from dray.model import GLOBAL_KINDS, NodeRecord, ServiceSpec
+from dray.scheduler.access.core.permissions import matches_project_patterns
+from dray.scheduler.planning.placement.constraints.eligibility import may_be_eligible
+from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.units import format_bytes, format_cpus
+from dray.views import User
+
+__all__ = ["check_quota"]
+
+_ResourceAmounts: TypeAlias = tuple[int, int, int]
+"""Reserved thousandths of a CPU, reserved bytes of memory, replicas."""
+
+
+@dataclass(frozen=True, slots=True)
+class _QuotaResource:
+    """A resource that a quota limits.
+
+    Attributes:
+        quota_field: Its field of `Quota`.
+        cli_flag: Its flag of `dray user set`.
+        name: Its display name.
+        format_amount: Formats an amount as that flag accepts it.
+    """
+
+    quota_field: str
+    cli_flag: str
+    name: str
+    format_amount: Callable[[int], str]
+
+
+_QUOTA_RESOURCES: Final = (
+    _QuotaResource("cpu_millis", "--cpus", "CPUs", format_cpus),
+    _QuotaResource("memory_bytes", "--memory", "memory", format_bytes),
+    _QuotaResource("replicas", "--replicas", "replicas", str),
+)
+
+
+def check_quota(before: Snapshot, after: Snapshot, project: str, user: User | None) -> bool:
+    """Check a change against its user's quota; return whether it increases their usage.
+
+    If it does, the caller must exclude concurrent changes by that user. A change that uses no more
+    than before is always allowed.
+
+    Args:
+        before: The stored state.
+        after: The state with the change.
+        project: The only project that changes.
+        user: The calling user; None: unknown, and no quota applies.
+
+    Raises:
+        ResourceExhausted: It needs more than is left. The message has the numbers.
+    """
+    if user is None or user.quota is None:
+        return False
+    calculator = _UsageCalculator(before.nodes.values())
+    old, new = (
+        calculator.total_usage(
+            record.spec for record in services_of(store, project, with_runs=True).values()
+        )
+        for store in (before, after)
+    )
+    bounds = [getattr(user.quota, kind.quota_field) for kind in _QUOTA_RESOURCES]
+    increases = [
+        0 if bound is None else max(0, more - less)
+        for bound, more, less in zip(bounds, new, old, strict=True)
+    ]
+    if not any(increases):
+        return False
+    in_use = _usage_by_project(before, user, calculator)
+    excesses, flags = [], []
+    for index, resource in enumerate(_QUOTA_RESOURCES):
+        used = sum(amounts[index] for amounts in in_use.values())
+        if not increases[index] or used + increases[index] <= bounds[index]:
+            continue
+        largest = max(in_use, key=lambda name: (in_use[name][index], name), default="")
+        text = resource.format_amount
+        by = f" ({text(in_use[largest][index])} by project {largest})" if used else ""
+        excesses.append(
+            f"{resource.name}: {text(used)} of {text(bounds[index])} in use{by}, "
+            f"{text(increases[index])} more needed"
+        )
+        flags.append(f"{resource.cli_flag} {text(used + increases[index])}")
+    if excesses:
+        raise ResourceExhausted(
+            f"this exceeds the quota of {user.name}. {'; '.join(excesses)}",
+            hint=f"use less, or ask an admin for: `dray user set {user.name} {' '.join(flags)}`",
+        )
+    return True
+
+
+def _usage_by_project(
+    snapshot: Snapshot, user: User, calculator: _UsageCalculator
+) -> Mapping[str, _ResourceAmounts]:
+    """Return what each project uses that a user may change."""
+    specs: dict[str, list[ServiceSpec]] = {}
+    for key, record in snapshot.services.items():
+        specs.setdefault(key.project, []).append(record.spec)
+    return {
+        project: calculator.total_usage(project_specs)
+        for project, project_specs in specs.items()
+        if not user.role.is_project_scoped or matches_project_patterns(project, user.projects)
+    }
+
+
+class _UsageCalculator:
+    """Adds up what services use on some nodes."""
+
+    def __init__(self, nodes: Iterable[NodeRecord]) -> None:
+        self._nodes = tuple(nodes)
+        self._eligible_node_counts: dict[Hashable, int] = {}  # by constraints and tolerations
+
+    def total_usage(self, services: Iterable[ServiceSpec]) -> _ResourceAmounts:
+        """Return what services use together."""
+        cpu_millis = memory_bytes = replicas = 0
+        for spec in services:
+            count, reserved = self._concurrent_task_count(spec), spec.task.reservations
+            cpu_millis += count * reserved.cpu_millis
+            memory_bytes += count * reserved.memory_bytes
+            replicas += count
+        return cpu_millis, memory_bytes, replicas
+
+    def _concurrent_task_count(self, spec: ServiceSpec) -> int:
+        """Return how many tasks of a service run at once; a scheduled job counts as one run."""
+        if spec.dray.run is not None and spec.dray.run.due_unix_s:
+            return 0
+        mode = spec.mode
+        if mode.kind not in GLOBAL_KINDS:
+            return min(spec.replicas_most, mode.parallel_max or spec.replicas_most)
+        requirements = (spec.placement.constraints, spec.dray.tolerations)
+        if requirements not in self._eligible_node_counts:
+            self._eligible_node_counts[requirements] = sum(
+                may_be_eligible(spec, node) for node in self._nodes
+            )
+        return self._eligible_node_counts[requirements]

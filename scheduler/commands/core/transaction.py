@@ -1,0 +1,549 @@
+"""Turns a change to one project into one store transaction, and the resulting snapshot.
+
+Every write of a project compares the revision of the project's record and writes that record, so
+that the writes of a project follow one another, whichever scheduler makes them. Addresses are keys
+that must not exist yet. The newest revision of a service has a key of its own, and moves to the
+older ones when another one follows.
+
+A change that is too large for one transaction is split; see `scheduler/store/core/staging.py`.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain, islice
+from typing import Any, Final
+
+from dray.cluster.revisions import last_working_revision
+from dray.convert.wire import SERVICE_SPEC_BYTES_MAX, service_too_large_error
+from dray.errors import InvalidRequest, ResourceExhausted
+from dray.model import (
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+    ServiceSpec,
+    StoreRevision,
+)
+from dray.scheduler.access.core.policy.confinement import decide_confinement, list_tenants
+from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
+from dray.scheduler.access.core.task_rights import assign_socket_users
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.rules.addresses import (
+    allocate_vip,
+    check_static_addresses,
+    has_vip,
+    static_address_claims,
+)
+from dray.scheduler.commands.core.rules.quotas import check_quota
+from dray.scheduler.commands.core.rules.shares import check_tenant_shares
+from dray.scheduler.commands.core.rules.writers import check_database_servers
+from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.state.core.outcomes import RevisionOutcomes
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import (
+    PUBLISHED_PORTS_GUARD_KEY,
+    KeyKind,
+    content_key,
+    prefix_of,
+    project_key,
+    revision_key,
+    service_key,
+    user_key,
+    vip_key,
+)
+from dray.scheduler.store.core.records import ProjectRecord, RevisionCounter
+from dray.scheduler.store.core.shared_environments import (
+    SHARED_ENVIRONMENT_BYTES_MIN,
+    EnvironmentEncoder,
+    environment_bytes,
+    environment_of,
+    with_environment,
+)
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.staging import operation_size_bytes
+from dray.scheduler.store.interface import (
+    TXN_KEYS_MAX,
+    Compare,
+    CompareField,
+    Delete,
+    Operation,
+    Put,
+)
+from dray.views import ChangeKind, ServiceChange, SpecChange
+
+__all__ = ["REVISIONS_BYTES_MAX", "ReplyMaker", "ServiceEdit", "project_draft"]
+
+REVISION_COUNTERS_MAX: Final = (
+    10_000  # services that a project ever had and whose numbers are remembered
+)
+REVISIONS_BYTES_MAX: Final = 268_435_456  # of all kept environments of a project, or two revisions
+_OPERATIONS_MAX: Final = TXN_KEYS_MAX - 1  # one stores the response
+_TXN_PAYLOAD_BYTES_MAX: Final = 983_040  # of a transaction's 1 MiB; the rest is for the response
+_PROJECT_RECORD_BYTES_MAX: Final = 655_360  # without services; leaves space for the response
+_STATIC_ADDRESSES_MAX: Final = 100  # in one change; each needs a comparison in its transaction
+
+ReplyMaker = Callable[[int, tuple[ServiceChange, ...]], Any]
+"""Makes a reply of the project's revision (0: that of the commit) and what happens to services."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceEdit:
+    """What a write does to one service.
+
+    Attributes:
+        kind: What happens to it. A service that is `REMOVED` ends.
+        spec: Its next revision; None: it gets none.
+        changes: What differs, for the reply.
+        reverted_from: The older revision that comes back; 0: none.
+        is_restart: It has the content of the last one.
+    """
+
+    kind: ChangeKind
+    spec: ServiceSpec | None = None
+    changes: tuple[SpecChange, ...] = ()
+    reverted_from: int = 0
+    is_restart: bool = False
+
+
+def project_draft(
+    snapshot: Snapshot,
+    call: WriteContext,
+    record: ProjectRecord,
+    edits: Mapping[str, ServiceEdit],
+    reply_of: ReplyMaker,
+    *,
+    has_new_claims: bool = False,
+) -> Draft:
+    """Return the write of a project.
+
+    Args:
+        snapshot: The store as it is.
+        call: The call.
+        record: The project afterwards; times, revision counters and the call are put in here.
+        edits: What happens to its services, by name. Those that are not named stay as they are.
+        reply_of: Makes the reply.
+        has_new_claims: It takes a name or port that a concurrent write must not take too.
+
+    Raises:
+        InvalidRequest: A service is too large, or asks for an address that it cannot have.
+        AlreadyExists: An address that a file names is another service's.
+        ResourceExhausted: The project is too large, no address is left, or the quota of the user
+            who asks does not allow it.
+        PermissionDenied: A tenant asks for something that it is not allowed.
+        FailedPrecondition: A volume would get a second database server.
+    """
+    write = _ProjectWrite(snapshot, record.spec.name, call, has_new_claims=has_new_claims)
+    changes = tuple(write.add_edit(name, edits[name]) for name in sorted(edits))
+    return write.build_draft(record, changes, reply_of)
+
+
+class _ProjectWrite:
+    """Collects the store writes of a change to one project."""
+
+    def __init__(
+        self, snapshot: Snapshot, project: str, call: WriteContext, *, has_new_claims: bool
+    ) -> None:
+        self._snapshot = snapshot
+        self._project = project
+        self._write_context = call
+        self._tenant = find_tenant(snapshot, call.user)
+        self._project_tenants = list_tenants(snapshot, project)
+        self._stored_project = snapshot.projects.get(project)
+        self._project_revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))
+        counters = self._stored_project.counters if self._stored_project else ()
+        self._last_revision_by_service = {
+            counter.service: counter.service_revision for counter in counters
+        }
+        self._changed_services: dict[
+            ServiceKey, ServiceRecord | None
+        ] = {}  # changed ones; None: removed
+        self._encoded_records: dict[
+            ServiceKey, bytes | None
+        ] = {}  # of new revisions, where it is certain
+        self._changed_address_owners: dict[
+            str, ServiceKey | None
+        ] = {}  # new owners; None: released
+        self._has_new_claims = has_new_claims
+        self._increases_quota_usage = False
+        self._outcomes = RevisionOutcomes(snapshot, call.observed_outcome)
+
+    # --- services ---
+
+    def add_edit(self, name: str, edit: ServiceEdit) -> ServiceChange:
+        """Add the edit of a service, and return its entry for the response."""
+        key = ServiceKey(self._project, name)
+        old = self._snapshot.services.get(key)
+        before = old.revision if old else 0
+        if edit.spec is not None:
+            number = self._add_revision(key, old, edit, edit.spec)
+            return ServiceChange(name, edit.kind, number, before, edit.changes)
+        if edit.kind is ChangeKind.REMOVED:
+            self._changed_services[key] = None
+            if old is not None and old.vip:
+                self._changed_address_owners[old.vip] = None
+        return ServiceChange(name, edit.kind, before, before)
+
+    def _add_revision(
+        self, key: ServiceKey, old: ServiceRecord | None, edit: ServiceEdit, spec: ServiceSpec
+    ) -> ServiceRevision:
+        """Give a service its next revision, and return its number."""
+        check_static_addresses(self._snapshot, spec)
+        last = max(self._last_revision_by_service.get(key.service, 0), old.revision if old else 0)
+        number = self._last_revision_by_service[key.service] = ServiceRevision(last + 1)
+        restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
+        record = ServiceRecord(
+            self._project,
+            spec,
+            number,
+            self._write_context.now_unix_s,
+            self._write_context.request_id,
+            self._assign_vip(key, old.vip if old else "", spec),
+            edit.reverted_from,
+            self._write_context.user,
+            edit.is_restart,
+            git_commit=self._write_context.git_commit,
+            confinement=decide_confinement(
+                spec, restored or old, self._tenant, self._project_tenants
+            ),
+        )
+        record = assign_socket_users(
+            self._snapshot, record, (old, restored), self._write_context.task_id
+        )
+        self._encoded_records[key] = _validate_and_encode(record)
+        self._changed_services[key] = record
+        return number
+
+    def _assign_vip(self, key: ServiceKey, old: str, spec: ServiceSpec) -> str:
+        """Return the virtual address that a service has from now on; empty: none."""
+        if not has_vip(spec):
+            if old:
+                self._changed_address_owners[old] = None
+            return ""
+        if old:
+            return old
+        taken = {**self._snapshot.vips, **self._changed_address_owners}
+        address = allocate_vip(self._snapshot.cluster.vip_range_cidr, taken, key)
+        self._changed_address_owners[address] = key
+        return address
+
+    # --- the transaction ---
+
+    def build_draft(
+        self, record: ProjectRecord, changes: tuple[ServiceChange, ...], reply_of: ReplyMaker
+    ) -> Draft:
+        """Return the whole write."""
+        unchanged = Compare(
+            project_key(self._project), CompareField.MOD_REVISION, self._project_revision
+        )
+        if not self._changed_services and record == self._stored_project:
+            reply = reply_of(self._project_revision, changes)
+            puts = self._build_extra_puts(self._snapshot)
+            return Draft((unchanged,), puts, self._snapshot, reply, self._project)
+        in_use = self._write_context.revisions_in_use or self._kept_revisions
+        # An address that was just chosen may be one that was taken for the service before.
+        static = static_address_claims(
+            self._snapshot, self._project, self._changed_services, in_use
+        )
+        self._changed_address_owners = {**static, **self._changed_address_owners}
+        written = self._with_metadata(record)
+        after = self._resulting_snapshot(written)
+        self._check_tenant_policy(after, changes)
+        check_database_servers(self._snapshot, after, self._project)
+        user = self._snapshot.users.get(self._write_context.user)
+        self._increases_quota_usage = check_quota(self._snapshot, after, self._project, user)
+        put = Put(project_key(self._project), encode(written))
+        if (
+            len(put.value) > _PROJECT_RECORD_BYTES_MAX and written.undo is not None
+        ):  # it is dispensable
+            written = dataclasses.replace(written, undo=None)
+            put, after = Put(put.key, encode(written)), self._resulting_snapshot(written)
+        if len(put.value) > _PROJECT_RECORD_BYTES_MAX:
+            raise ResourceExhausted(
+                f"project {self._project} has {len(put.value)} bytes without its services; "
+                f"the limit is {_PROJECT_RECORD_BYTES_MAX}",
+                hint=(
+                    "it has too many networks, volumes, configs and secrets: split it into two "
+                    "projects"
+                ),
+            )
+        environments = EnvironmentEncoder(self._snapshot, self._project, self._changed_services)
+        services = self._service_writes(environments)
+        outdated = chain(self._prune_revisions(after), self._prune_contents(written))
+        guards = (
+            [Put(PUBLISHED_PORTS_GUARD_KEY, self._project.encode())] if self._has_new_claims else []
+        )
+        if user is not None and self._increases_quota_usage:
+            guards.append(Put(user_key(user.name), encode(user)))
+        guards += self._build_extra_puts(after)
+        operations = (put, *guards, *services, *self._address_writes(self._changed_address_owners))
+        draft = Draft(
+            (unchanged, *self._guard_compares(self._changed_address_owners)),
+            operations,
+            after,
+            reply_of(0, changes),
+            self._project,
+            tuple(environments.prerequisite_writes),
+        )
+        if (
+            len(operations) <= _OPERATIONS_MAX
+            and sum(map(operation_size_bytes, operations)) <= _TXN_PAYLOAD_BYTES_MAX
+        ):
+            spare = islice(outdated, _OPERATIONS_MAX - len(operations))
+            return dataclasses.replace(draft, operations=(*operations, *spare))
+        return self._split_into_staged(draft, (put, *guards), (*services, *outdated))
+
+    def _check_tenant_policy(self, after: Snapshot, changes: Iterable[ServiceChange]) -> None:
+        if self._tenant is None:
+            return
+        untouched = (ChangeKind.UNCHANGED, ChangeKind.KEPT)
+        edited = {change.service for change in changes if change.kind not in untouched}
+        edited |= {key.service for key in self._changed_services}
+        in_use = self._write_context.revisions_in_use
+        TenantPolicy(self._snapshot, self._tenant, self._project, in_use).check_change(
+            after, edited
+        )
+        check_tenant_shares(self._snapshot, after, self._changed_services.keys(), self._tenant)
+
+    def _with_metadata(self, record: ProjectRecord) -> ProjectRecord:
+        """Return the project's record with its revision counters, times and call."""
+        counters = tuple(
+            RevisionCounter(name, ServiceRevision(number))
+            for name, number in sorted(self._last_revision_by_service.items())
+        )
+        if len(counters) > REVISION_COUNTERS_MAX:
+            raise ResourceExhausted(
+                f"project {self._project} has had {len(counters)} services; "
+                f"the limit is {REVISION_COUNTERS_MAX}",
+                hint="use another project",
+            )
+        now_unix_s = self._write_context.now_unix_s
+        return dataclasses.replace(
+            record,
+            counters=counters,
+            created_unix_s=self._stored_project.created_unix_s
+            if self._stored_project
+            else now_unix_s,
+            updated_unix_s=now_unix_s,
+            request_id=self._write_context.request_id,
+            by=self._write_context.user,
+        )
+
+    def _build_extra_puts(self, after: Snapshot) -> tuple[Put, ...]:
+        extra_put = self._write_context.extra_put
+        return () if extra_put is None else (extra_put(after),)
+
+    def _split_into_staged(
+        self, draft: Draft, first: tuple[Operation, ...], others: tuple[Operation, ...]
+    ) -> Draft:
+        """Split an oversized write into staged parts that take effect atomically.
+
+        Virtual IPs are reserved beforehand, since there may be thousands. Static addresses are
+        compared and written with the project, since other writes may request them at any time.
+        """
+        new_vips = {record.vip for record in self._changed_services.values() if record is not None}
+        before = map(self._snapshot.services.get, self._changed_services)
+        released = {old.vip for old in before if old is not None}
+        claimed: dict[str, ServiceKey | None] = {}
+        freed: dict[str, ServiceKey | None] = {}
+        static: dict[str, ServiceKey | None] = {}
+        for address, owner in self._changed_address_owners.items():
+            if address in new_vips:
+                claimed[address] = owner
+            elif owner is None and address in released:
+                freed[address] = owner
+            else:
+                static[address] = owner
+        if len(static) > _STATIC_ADDRESSES_MAX:
+            raise ResourceExhausted(
+                f"{len(static)} static addresses (`ipv4_address`) change at once; "
+                f"the limit is {_STATIC_ADDRESSES_MAX}",
+                hint="deploy some of the services first: `dray up SERVICE…`",
+            )
+        puts = {
+            operation.key: operation
+            for operation in self._address_writes(claimed)
+            if isinstance(operation, Put)
+        }
+        return dataclasses.replace(
+            draft,
+            compares=(draft.compares[0], *self._guard_compares(static)),
+            operations=(*first, *self._address_writes(static)),
+            address_claims=tuple(
+                (self._address_compare(address), puts[vip_key(address)]) for address in claimed
+            ),
+            staged_operations=(*others, *self._address_writes(freed)),
+        )
+
+    def _guard_compares(self, addresses: Iterable[str]) -> list[Compare]:
+        """Return what must still hold of addresses, of ports, and of the quota."""
+        compares = [self._address_compare(address) for address in addresses]
+        if self._has_new_claims:  # nobody else has taken a name or port since the snapshot
+            last = self._snapshot.mod_revisions.get(PUBLISHED_PORTS_GUARD_KEY, StoreRevision(0))
+            compares.append(Compare(PUBLISHED_PORTS_GUARD_KEY, CompareField.MOD_REVISION, last))
+        if self._increases_quota_usage:  # its user has changed no other project since the snapshot
+            key = user_key(self._write_context.user)
+            last = self._snapshot.mod_revisions.get(key, StoreRevision(0))
+            compares.append(Compare(key, CompareField.MOD_REVISION, last))
+        return compares
+
+    def _address_compare(self, address: str) -> Compare:
+        key = vip_key(address)
+        revision = self._snapshot.mod_revisions.get(key, StoreRevision(0))
+        return Compare(key, CompareField.MOD_REVISION, revision)
+
+    def _service_writes(self, environments: EnvironmentEncoder) -> list[Operation]:
+        operations: list[Operation] = []
+        for key, record in self._changed_services.items():
+            old = self._snapshot.services.get(key)
+            if old is not None:  # its tasks still run it, and users may revert to it
+                value = environments.encode_revision(self._outcomes.with_outcome(old))
+                operations.append(Put(revision_key(key, old.revision), value))
+            if record is None:
+                operations.append(Delete(service_key(key)))
+            else:
+                value = self._encoded_records[key] or environments.encode_revision(record)
+                operations.append(Put(service_key(key), value))
+        return operations
+
+    def _address_writes(self, addresses: Mapping[str, ServiceKey | None]) -> list[Operation]:
+        return [
+            Delete(vip_key(address))
+            if owner is None
+            else Put(vip_key(address), f"{owner.project}/{owner.service}".encode())
+            for address, owner in addresses.items()
+        ]
+
+    def _resulting_snapshot(self, written: ProjectRecord) -> Snapshot:
+        """Return the store as it would be."""
+        services = dict(self._snapshot.services)
+        revisions = dict(self._snapshot.revisions)
+        for key, record in self._changed_services.items():
+            old = services.pop(key, None)
+            if old is not None:
+                revisions[key, old.revision] = self._outcomes.with_outcome(old)
+            if record is not None:
+                services[key] = record
+        projects = {**self._snapshot.projects, self._project: written}
+        return dataclasses.replace(
+            self._snapshot, services=services, revisions=revisions, projects=projects
+        )
+
+    # --- what is deleted ---
+
+    def _prune_revisions(self, after: Snapshot) -> Iterator[Operation]:
+        """Yield the removal of revisions that are not kept; the next write finds more.
+
+        Those beyond the cluster's number, and all of services that are gone; but never one that a
+        task runs, that a rollout or a revert would put back, or that a job has ended with.
+        """
+        in_use = self._write_context.revisions_in_use
+        if in_use is None:
+            return
+        ended: dict[ServiceKey, set[int]] = {}
+        for slot, verdict in self._snapshot.job_verdicts.items():
+            if slot.project == self._project:
+                ended.setdefault(slot.service_key, set()).add(verdict.service_revision)
+        undo = after.projects[self._project].undo
+        undone = {entry.service: entry.service_revision for entry in undo.services} if undo else {}
+        for key, numbers in self._older_revisions.items():
+            newest = self._snapshot.services.get(key)
+            kept = [older for older in numbers if newest is None or older != newest.revision]
+            excess = len(kept) - self._older_revisions_to_keep(key)
+            if excess <= 0:
+                continue
+            rollout = self._snapshot.rollouts.get(key)
+            needed = {*in_use(key), *((rollout.from_revision,) if rollout else ())}
+            needed |= {*ended.get(key, ()), undone.get(key.service, 0)}
+            needed |= self._revert_target_revisions(after, key)
+            for number in sorted(kept)[:excess]:
+                if number not in needed:
+                    yield Delete(revision_key(key, number))
+
+    def _revert_target_revisions(self, after: Snapshot, key: ServiceKey) -> set[int]:
+        """Return the revision that a revert needs after consecutive failed ones, if any."""
+        newest, replaced = after.services.get(key), self._snapshot.services.get(key)
+        if newest is None:
+            return set()
+        numbers = {*self._older_revisions[key], *((replaced.revision,) if replaced else ())}
+        older = (after.revisions[key, n] for n in sorted(numbers - {newest.revision}, reverse=True))
+        target = last_working_revision([newest, *older])
+        return set() if target is None else {target.revision}
+
+    def _older_revisions_to_keep(self, key: ServiceKey) -> int:
+        """Return how many of the stored older revisions of a service stay."""
+        if self._changed_services.get(key, self._snapshot.services.get(key)) is None:
+            return 0
+        newest_ones = 2 if self._changed_services.get(key) and key in self._snapshot.services else 1
+        kept_max = min(
+            self._snapshot.cluster.limits.revisions_max, self._revisions_within_size_limit
+        )
+        return max(0, kept_max - newest_ones)
+
+    @cached_property
+    def _revisions_within_size_limit(self) -> int:
+        """How many revisions of each service fit in the store, given large environments."""
+        snapshot = self._snapshot
+        names = services_of(snapshot, self._project)
+        keys = (service_key(ServiceKey(self._project, name)) for name in names)
+        shared_keys = {snapshot.environment_keys.get(key) for key in keys} - {None}
+        size_bytes = sum(
+            environment_bytes(snapshot.environments[key]) for key in shared_keys if key
+        )
+        return max(2, REVISIONS_BYTES_MAX // max(1, size_bytes))
+
+    @cached_property
+    def _older_revisions(self) -> dict[ServiceKey, list[ServiceRevision]]:
+        """The numbers of the older revisions that the project's services have."""
+        numbers: dict[ServiceKey, list[ServiceRevision]] = {}
+        for key, number in self._snapshot.revisions:
+            if key.project == self._project:
+                numbers.setdefault(key, []).append(number)
+        return numbers
+
+    def _kept_revisions(self, key: ServiceKey) -> set[int]:
+        """Return the older revisions of a service that are kept: any of them may be in use."""
+        return set(self._older_revisions.get(key, ()))
+
+    def _prune_contents(self, written: ProjectRecord) -> Iterator[Operation]:
+        """Yield the removal of contents that neither the project nor what it was before needs.
+
+        What was stored after the project's last write may be another call's, which has yet to
+        refer to it.
+        """
+        before = self._stored_project.contents if self._stored_project else ()
+        undone = written.undo.contents if written.undo else ()
+        needed = {
+            content_key(self._project, ref.kind, ref.key, ref.digest)
+            for ref in (*before, *written.contents, *undone)
+        }
+        prefix = prefix_of(KeyKind.CONTENT, self._project)
+        for key in self._snapshot.contents:
+            is_old = (
+                self._snapshot.mod_revisions.get(key, self._project_revision)
+                < self._project_revision
+            )
+            if key.startswith(prefix) and is_old and key not in needed:
+                yield Delete(key)
+
+
+def _validate_and_encode(record: ServiceRecord) -> bytes | None:
+    """Refuse a service that is too large; return its stored form if its environment is small.
+
+    Raises:
+        InvalidRequest: It is too large, or has a variable without a name.
+    """
+    name = record.spec.name
+    variables = environment_of(record)
+    if any(not variable.name for variable in variables):
+        field = f"services.{name}.environment"
+        raise InvalidRequest(f"{field} has a variable without a name", context={"field": field})
+    variables_bytes = environment_bytes(variables)
+    is_small = variables_bytes < SHARED_ENVIRONMENT_BYTES_MIN
+    value = encode(record if is_small else with_environment(record, ()))
+    size_bytes = len(value) + (0 if is_small else variables_bytes)
+    if size_bytes > SERVICE_SPEC_BYTES_MAX:
+        raise service_too_large_error(name, size_bytes, variables_bytes)
+    return value if is_small else None

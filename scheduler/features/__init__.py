@@ -1,0 +1,1 @@
+"""One package for each subject; its `feature.py` declares its RPCs, loops and checks."""

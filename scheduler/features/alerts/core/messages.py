@@ -1,0 +1,108 @@
+"""Writes the message for a group of problems: as text, and as JSON for webhooks."""
+
+from __future__ import annotations
+
+import datetime
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.scheduler.state.core.ingress.status import format_time
+from dray.units import format_duration
+from dray.views import Problem
+
+__all__ = ["TEST_MESSAGE", "Message", "build_message", "omit_output", "sort_problems"]
+
+PROBLEMS_IN_TEXT_MAX: Final = 10
+LOG_LINE_CHARS_MAX: Final = 200
+_SUBJECTS_SHOWN_MAX: Final = 20
+_ESCAPE_SEQUENCE: Final = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
+
+
+@dataclass(frozen=True, slots=True)
+class Message:
+    """One alert.
+
+    Attributes:
+        status: "firing" if any of its problems lasts; else "resolved", or "test".
+        title: One line.
+        text: Plain text.
+        problems: All of them, for JSON.
+    """
+
+    status: str
+    title: str
+    text: str
+    problems: Sequence[Mapping[str, object]] = ()
+
+
+TEST_MESSAGE: Final = Message("test", "dray: test", "This is a test of the cluster's alerts.")
+
+
+def sort_problems(problems: Sequence[Problem]) -> list[Problem]:
+    """Return lasting problems first, and among them the nodes', which are often the cause."""
+    return sorted(problems, key=lambda p: (bool(p.ended_unix_s), not p.node, bool(p.project)))
+
+
+def omit_output(problem: Problem) -> Problem:
+    """Return a service's problem without its cause, which may quote the service's last output."""
+    if not problem.service or problem.kind == "certificate":
+        return problem
+    return replace(problem, message=problem.message.partition(": ")[0])
+
+
+def build_message(
+    problems: Sequence[Problem], log_tails: Mapping[Problem, Sequence[bytes]], leader: str
+) -> Message:
+    """Return the message for sorted problems; the leader's name tells clusters apart."""
+    tails = {problem: list(map(_decode_line, lines)) for problem, lines in log_tails.items()}
+    first, is_firing = problems[0], not problems[0].ended_unix_s
+    count = sum(bool(problem.ended_unix_s) != is_firing for problem in problems)
+    more = f" and {count - 1} more" if count > 1 else ""
+    title = f"dray{'' if is_firing else ' resolved'}: {first.subject} ({first.kind}){more}"
+    paragraphs = [_describe(p, tails.get(p, ())) for p in problems[:PROBLEMS_IN_TEXT_MAX]]
+    rest = problems[PROBLEMS_IN_TEXT_MAX:]
+    for label, is_ended in (("Also affected", False), ("Also resolved", True)):
+        if names := [p.subject for p in rest if bool(p.ended_unix_s) == is_ended]:
+            hidden = len(names) - _SUBJECTS_SHOWN_MAX
+            listed = ", ".join(names[:_SUBJECTS_SHOWN_MAX])
+            paragraphs.append(_clean(f"{label}: {listed}" + f" and {hidden} more" * (hidden > 0)))
+    paragraphs.append(f"Sent by {leader}. `dray status` lists all problems.")
+    details = [_to_json(problem, tails.get(problem, ())) for problem in problems]
+    status = "firing" if is_firing else "resolved"
+    return Message(status, _clean(title), "\n\n".join(paragraphs), details)
+
+
+def _describe(problem: Problem, log_lines: Sequence[str]) -> str:
+    since = format_time(problem.since_unix_s)
+    if problem.ended_unix_s:
+        duration = format_duration(round(problem.ended_unix_s - problem.since_unix_s))
+        return _clean(f"Resolved after {duration}: {problem.subject}. It was: {problem.message}")
+    lines = [f"{problem.subject}: {problem.message}", f"Since: {since}"]
+    lines += [f"Next: {problem.next_step}"] if problem.next_step else []
+    lines += ["Last output:", *(f"  {line}" for line in log_lines)] if log_lines else []
+    return "\n".join(map(_clean, lines))
+
+
+def _to_json(problem: Problem, log_lines: Sequence[str]) -> dict[str, object]:
+    names = ("kind", "subject", "project", "service", "node", "message", "next_step")
+    return {
+        **{name: getattr(problem, name) for name in names},
+        "since": _format_timestamp(problem.since_unix_s),
+        "ended": _format_timestamp(problem.ended_unix_s) if problem.ended_unix_s else None,
+        "log_lines": list(log_lines),
+    }
+
+
+def _format_timestamp(unix_s: float) -> str:
+    return f"{datetime.datetime.fromtimestamp(unix_s, datetime.UTC):%FT%TZ}"
+
+
+def _decode_line(line: bytes) -> str:
+    text = line[: 8 * LOG_LINE_CHARS_MAX].decode(errors="replace")
+    return _clean(_ESCAPE_SEQUENCE.sub("", text)).rstrip()[:LOG_LINE_CHARS_MAX]
+
+
+def _clean(line: str) -> str:
+    return "".join(character if character.isprintable() else " " for character in line)

@@ -1,0 +1,135 @@
+"""Turns symptoms, which may pass, into problems with a start and an end."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Final
+
+from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
+from dray.scheduler.store.core.alert_records import ProblemLog, TrackedProblem
+from dray.views import Problem
+
+RECOVERY_S: Final = 30.0  # without a symptom; also the time that nodes get to find a new leader
+TEXT_REFRESH_S: Final = 60.0  # a message that keeps changing is not stored more often
+# The log is one value in the store.
+OPEN_PROBLEMS_MAX: Final = 300
+RESERVED_PER_PROJECT: Final = 3
+ENDED_PROBLEMS_MAX: Final = 300
+ENDED_TTL_S: Final = 7 * 86_400.0
+TEXT_BYTES_MAX: Final = 400
+_OVERFLOW_TOPIC: Final = "overflow"
+
+
+class ProblemTracker:
+    """The timers of one leader term. A new leader continues from the stored log.
+
+    Attributes:
+        next_opening_s: When the next symptom becomes a problem, unless it passes.
+    """
+
+    def __init__(self) -> None:
+        """Start without having seen anything."""
+        self.next_opening_s = math.inf
+        self._seen_since_s: dict[tuple[ProblemKey, float], float] = {}
+        self._absent_since_s: dict[ProblemKey, float] = {}
+        self._described_at_s: dict[ProblemKey, float] = {}
+
+    def advance(
+        self, log: ProblemLog, symptoms: Iterable[Symptom], now_s: float, now_unix_s: float
+    ) -> ProblemLog:
+        """Return the log after one poll; earlier symptoms win if there are too many.
+
+        `now_s` is monotonic, so that a jump of the wall clock opens and ends nothing.
+        """
+        by_timer = {(symptom.key, symptom.grace_s): symptom for symptom in symptoms}
+        self._seen_since_s = {
+            timer: self._seen_since_s.get(timer, now_s - symptom.earlier_s)
+            for timer, symptom in by_timer.items()
+        }
+        lasting = {_key_of(item) for item in log.problems if not item.problem.ended_unix_s}
+        due: dict[ProblemKey, Problem] = {}
+        self.next_opening_s = math.inf
+        for timer, symptom in by_timer.items():
+            age_s = now_s - self._seen_since_s[timer]
+            if age_s >= symptom.grace_s:
+                due.setdefault(symptom.key, _shorten(symptom.problem, now_unix_s - age_s))
+            elif symptom.key not in lasting:
+                self.next_opening_s = min(self.next_opening_s, now_s - age_s + symptom.grace_s)
+        due = _limit_new_problems(due, lasting, now_unix_s)
+        present = {key for key, _ in by_timer} | due.keys()
+        self._absent_since_s = {k: self._absent_since_s.get(k, now_s) for k in lasting - present}
+        self._described_at_s = {k: self._described_at_s.get(k, now_s) for k in lasting}
+        items = [self._update(item, due, now_s, now_unix_s) for item in log.problems]
+        items += [TrackedProblem(key[0], new) for key, new in due.items() if key not in lasting]
+        return ProblemLog(_drop_old(items, now_unix_s))
+
+    def _update(
+        self, item: TrackedProblem, due: dict[ProblemKey, Problem], now_s: float, now_unix_s: float
+    ) -> TrackedProblem:
+        key, old = _key_of(item), item.problem
+        if old.ended_unix_s:
+            return item
+        absent_s = now_s - self._absent_since_s.get(key, now_s)
+        if absent_s >= RECOVERY_S:
+            ended_unix_s = max(now_unix_s - absent_s, old.since_unix_s)
+            return replace(item, problem=replace(old, ended_unix_s=ended_unix_s))
+        new = replace(due.get(key, old), since_unix_s=old.since_unix_s)
+        is_recent = now_s - self._described_at_s[key] < TEXT_REFRESH_S
+        if new == old or (is_recent and new.kind == old.kind):
+            return item
+        self._described_at_s[key] = now_s
+        return replace(item, problem=new)
+
+
+def _key_of(item: TrackedProblem) -> ProblemKey:
+    return item.topic, item.problem.subject
+
+
+def _shorten(problem: Problem, since_unix_s: float) -> Problem:
+    message, next_step = (
+        text.encode(errors="replace")[:TEXT_BYTES_MAX].decode(errors="ignore")
+        for text in (problem.message, problem.next_step)
+    )
+    return replace(problem, message=message, next_step=next_step, since_unix_s=since_unix_s)
+
+
+def _limit_new_problems(
+    due: dict[ProblemKey, Problem], lasting: set[ProblemKey], now_unix_s: float
+) -> dict[ProblemKey, Problem]:
+    """Leave out new problems that do not fit, and count them in one of their own."""
+    new = [key for key in due if key not in lasting]
+    free = max(0, OPEN_PROBLEMS_MAX - len(lasting))
+    # One project must not hide the problems of others, or of nodes. So half as many more are
+    # reserved, in turn for nodes and for the projects that have fewest.
+    counts = Counter(due[key].project for key in (*lasting, *new[:free]) if key in due)
+    rank_by_key = {}
+    for key in new[free:]:
+        project = due[key].project
+        rank_by_key[key] = counts[project] if project else -1
+        counts[project] += 1
+    reserve = max(0, OPEN_PROBLEMS_MAX * 3 // 2 - len(lasting) - len(new[:free]))
+    ranked = sorted(rank_by_key, key=rank_by_key.__getitem__)
+    hidden = rank_by_key.keys() - {
+        key for key in ranked[:reserve] if rank_by_key[key] < RESERVED_PER_PROJECT
+    }
+    if not hidden:
+        return due
+    message = f"{len(hidden)} more problems are not listed"
+    overflow = Problem("cluster", "cluster", message=message, next_step="dray ps -a")
+    listed = {key: problem for key, problem in due.items() if key not in hidden}
+    return {**listed, (_OVERFLOW_TOPIC, "cluster"): _shorten(overflow, now_unix_s)}
+
+
+def _drop_old(items: list[TrackedProblem], now_unix_s: float) -> tuple[TrackedProblem, ...]:
+    """Forget the oldest ended problems; last of all those that a target has not heard of."""
+    ended = sorted(
+        (bool(item.unaware), item.problem.ended_unix_s, index)
+        for index, item in enumerate(items)
+        if item.problem.ended_unix_s
+    )
+    dropped = {index for *_, index in ended[:-ENDED_PROBLEMS_MAX]}
+    dropped |= {index for _, unix_s, index in ended if now_unix_s - unix_s > ENDED_TTL_S}
+    return tuple(item for index, item in enumerate(items) if index not in dropped)

@@ -1,0 +1,158 @@
+"""Groups, sends and retries the alerts and heartbeats of one leader term.
+
+A message counts as sent only once its target has accepted it, and that is stored with the problems.
+So a new leader sends what the old one could not, and at worst repeats its last message.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.errors import DrayError
+from dray.scheduler.features.alerts.core import routing
+from dray.scheduler.features.alerts.core.messages import (
+    TEST_MESSAGE,
+    Message,
+    build_message,
+    omit_output,
+    sort_problems,
+)
+from dray.scheduler.features.alerts.log_tails import read_log_tails
+from dray.scheduler.features.alerts.sender import send_message
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.environment import ApiEnvironment, StateProvider
+from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog, TrackedProblem
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import AlertTarget, Problem
+
+__all__ = ["AlertDispatcher"]
+
+GROUP_WAIT_S: Final = 5.0
+GROUP_WAIT_MAX_S: Final = 25.0  # while other problems are about to open
+MESSAGE_INTERVAL_MIN_S: Final = 30.0
+HEARTBEAT_INTERVAL_S: Final = 60.0
+RETRY_INTERVAL_MIN_S: Final = 5.0
+RETRY_INTERVAL_MAX_S: Final = 300.0
+FAILURE_GRACE_S: Final = 120.0
+SENDS_MAX: Final = 4  # at once; each is a process of about 60 MB
+
+
+@dataclass(slots=True)
+class _Delivery:
+    """The state of one target; times are monotonic unless named otherwise."""
+
+    record: AlertTargetRecord
+    waiting_since_s: float | None = None
+    due_at_s: float = 0.0
+    is_sending: bool = False
+    sent_unix_s: float = 0.0
+    failures: int = 0
+    error: str = ""
+
+
+class AlertDispatcher:
+    """The deliveries of one term."""
+
+    def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
+        """Start without having sent anything."""
+        self._environment = environment
+        self._states = states
+        self._clock = environment.clock
+        self._deliveries: dict[str, _Delivery] = {}
+        self._accepted: list[tuple[str, Sequence[TrackedProblem]]] = []
+        self._sends = asyncio.Semaphore(SENDS_MAX)
+
+    def describe(self, target: AlertTarget) -> AlertTarget:
+        """Return a target with the result of its last delivery in this term."""
+        if (delivery := self._deliveries.get(target.name)) is None:
+            return target
+        return replace(target, sent_unix_s=delivery.sent_unix_s, problem=delivery.error)
+
+    def list_symptoms(self, snapshot: Snapshot) -> Iterator[Symptom]:
+        """Yield the targets that fail, so that the others and `dray status` report them."""
+        for name, delivery in self._deliveries.items():
+            if delivery.error and name in snapshot.alert_targets:
+                message, step = f"it cannot be reached: {delivery.error}", f"dray alert test {name}"
+                problem = Problem("alerts", f"alert target {name}", message=message, next_step=step)
+                yield Symptom("alerts", FAILURE_GRACE_S, problem)
+
+    def dispatch(
+        self,
+        before: ProblemLog,
+        log: ProblemLog,
+        state: ClusterState,
+        next_opening_s: float,
+        group: asyncio.TaskGroup,
+    ) -> ProblemLog:
+        """Start the deliveries that are due; return the log with those that have succeeded.
+
+        Args:
+            before: The log of the previous poll.
+            log: That of this one.
+            state: The cluster.
+            next_opening_s: When another problem may open.
+            group: Runs the deliveries.
+        """
+        records, now_s = state.snapshot.alert_targets, self._clock.monotonic_s()
+        silences = routing.list_silences(state.snapshot, state.now_unix_s)
+        log = routing.address_endings(before, log, [r.target for r in records.values()], silences)
+        while self._accepted:
+            log = routing.mark_sent(log, *self._accepted.pop(0))
+        self._deliveries = {name: self._find_delivery(record) for name, record in records.items()}
+        for delivery in self._deliveries.values():
+            target = delivery.record.target
+            news = routing.list_news(log, target, silences)
+            if delivery.is_sending:
+                continue
+            if not news and not target.is_heartbeat:
+                delivery.waiting_since_s, delivery.failures, delivery.error = None, 0, ""
+                continue
+            since_s = delivery.waiting_since_s = delivery.waiting_since_s or now_s
+            is_more_coming = next_opening_s <= since_s + GROUP_WAIT_MAX_S
+            wait_s = GROUP_WAIT_MAX_S if is_more_coming else GROUP_WAIT_S
+            if now_s >= max(delivery.due_at_s, since_s + wait_s if news else 0.0):
+                delivery.is_sending = True
+                group.create_task(self._deliver(delivery, news), name="alert")
+        return log
+
+    def _find_delivery(self, record: AlertTargetRecord) -> _Delivery:
+        """Return a target's state; a replaced one is tried at once."""
+        known = self._deliveries.get(record.target.name)
+        return (
+            known if known and (known.record == record or known.is_sending) else _Delivery(record)
+        )
+
+    async def _deliver(self, delivery: _Delivery, news: Sequence[TrackedProblem]) -> None:
+        target, log = delivery.record.target, self._environment.log
+        try:
+            async with self._sends:
+                url = self._environment.sealer.unseal_alert_target(delivery.record).url.decode()
+                message = await self._write_message(target, news) if news else TEST_MESSAGE
+                await send_message(url, message, target.service_name)
+        except DrayError as error:
+            log.warning("alert not sent", target=target.name, error=error.message)
+            delivery.error, delivery.failures = error.message, delivery.failures + 1
+            limit_s = HEARTBEAT_INTERVAL_S if target.is_heartbeat else RETRY_INTERVAL_MAX_S
+            delay_s = min(RETRY_INTERVAL_MIN_S * 2 ** min(delivery.failures - 1, 10), limit_s)
+        else:
+            if news:
+                log.info("alert sent", target=target.name, problems=len(news))
+            self._accepted.append((target.name, news))
+            delivery.waiting_since_s, delivery.failures, delivery.error = None, 0, ""
+            delivery.sent_unix_s = self._clock.unix_s()
+            delay_s = HEARTBEAT_INTERVAL_S if target.is_heartbeat else MESSAGE_INTERVAL_MIN_S
+        delivery.is_sending, delivery.due_at_s = False, self._clock.monotonic_s() + delay_s
+
+    async def _write_message(self, target: AlertTarget, news: Sequence[TrackedProblem]) -> Message:
+        state, problems = self._states.current(), sort_problems([item.problem for item in news])
+        relays = self._environment.relays
+        problems = list(map(omit_output, problems)) if target.omits_logs else problems
+        tails = {} if target.omits_logs else await read_log_tails(relays, state, problems)
+        leader = self._environment.leadership.leader()
+        node = state.snapshot.nodes.get(leader.node_id) if leader and leader.node_id else None
+        name = node.name if node else str(leader.address) if leader else "the leader"
+        return build_message(problems, tails, name)

@@ -1,0 +1,138 @@
+"""Keeps the list of problems current during a leader term, and has alerts sent for it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Final
+
+from dray.clock import sleep_in_step
+from dray.errors import DrayError
+from dray.scheduler.features.alerts.core.relapses import RelapseWatch
+from dray.scheduler.features.alerts.core.tracking import ProblemTracker
+from dray.scheduler.features.alerts.dispatcher import AlertDispatcher
+from dray.scheduler.features.cluster.core import problems as nodes
+from dray.scheduler.features.projects.core import problems as services
+from dray.scheduler.features.sync.core.status import list_sync_symptoms
+from dray.scheduler.features.volumes.core import problems
+from dray.scheduler.features.volumes.core import problems as databases
+from dray.scheduler.features.volumes.core.problems import list_operation_symptoms
+from dray.scheduler.planning.catch import call_catching_errors
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.etcd_servers import etcd_statuses
+from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.environment import ApiEnvironment, StateProvider
+from dray.scheduler.store.core.alert_records import ProblemLog
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import PROBLEMS_KEY
+from dray.scheduler.store.interface import Committed, Compare, Put, Txn
+from dray.views import EtcdStatus, Problem
+
+__all__ = ["ProblemLoop", "list_symptoms"]
+
+POLL_INTERVAL_S: Final = 3.0
+PAUSE_TO_POLL_TIME_RATIO: Final = 10  # in a large cluster
+ETCD_POLL_INTERVAL_S: Final = 10.0
+STORE_TIMEOUT_S: Final = 5.0
+
+
+def list_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> list[Symptom]:
+    """Return all symptoms, the cluster's first. A check that crashes is one, and stops no other."""
+    snapshot, now_unix_s, runs = state.snapshot, state.now_unix_s, services.find_newest_runs(state)
+    checks: dict[str, Callable[[], Iterable[Symptom]]] = {
+        "nodes": partial(nodes.list_node_symptoms, state),
+        "etcd": partial(nodes.list_cluster_symptoms, state, etcd),
+        "volumes": partial(problems.list_replication_symptoms, snapshot),
+        "databases": partial(databases.list_server_symptoms, snapshot),
+        "operations": partial(list_operation_symptoms, snapshot),
+        "syncs": partial(list_sync_symptoms, state),
+        "backups": partial(problems.list_backup_symptoms, snapshot, now_unix_s),
+        "certificates": partial(problems.list_certificate_symptoms, snapshot, now_unix_s),
+    }
+    for key in snapshot.services:
+        check = partial(services.list_service_symptoms, state, key, runs)
+        checks[f"{key.project}/{key.service}"] = check
+    symptoms: list[Symptom] = []
+    for name, run_check in checks.items():
+        found = call_catching_errors(partial(_collect, run_check))
+        if isinstance(found, Exception):
+            problem = Problem("cluster", name, message=f"it cannot be checked: {found!r}")
+            found = [Symptom("check", nodes.FAULT_GRACE_S, problem)]
+        symptoms += found
+    return symptoms
+
+
+def _collect(check: Callable[[], Iterable[Symptom]]) -> list[Symptom]:
+    return list(check())
+
+
+class ProblemLoop:
+    """The problems of one term.
+
+    Attributes:
+        log: The problems; it is ahead of the store while that refuses writes.
+        alerts: Sends the alerts.
+    """
+
+    def __init__(self, environment: ApiEnvironment, states: StateProvider, fence: Compare) -> None:
+        """Continue from the stored log; `fence` holds while this scheduler leads."""
+        self._environment = environment
+        self._states = states
+        self._fence = fence
+        self._tracker = ProblemTracker()
+        self._relapses = RelapseWatch()
+        self._etcd: Sequence[EtcdStatus] = ()
+        self.log = self._stored = environment.mirror.snapshot.problem_log or ProblemLog()
+        self.alerts = AlertDispatcher(environment, states)
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        clock, pause_s = self._environment.clock, POLL_INTERVAL_S
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._poll_etcd(), name="etcd health")
+            while True:
+                await sleep_in_step(clock, pause_s)
+                began_s = clock.monotonic_s()
+                with contextlib.suppress(DrayError):  # the mirror resyncs
+                    await self._states.update_index()
+                    await self._poll(self._states.current(), group)
+                busy_s = min(clock.monotonic_s() - began_s, POLL_INTERVAL_S)
+                pause_s = max(POLL_INTERVAL_S, PAUSE_TO_POLL_TIME_RATIO * busy_s)
+                await self._store_log()
+
+    async def _poll(self, state: ClusterState, group: asyncio.TaskGroup) -> None:
+        if state.leader_state is None:
+            return
+        symptoms = await self._states.run_in_thread_if_large(state, self._list_symptoms)
+        symptoms[:0] = self.alerts.list_symptoms(state.snapshot)
+        now_s = self._environment.clock.monotonic_s()
+        log = self._tracker.advance(self.log, symptoms, now_s, state.now_unix_s)
+        self.log = self.alerts.dispatch(self.log, log, state, self._tracker.next_opening_s, group)
+
+    def _list_symptoms(self, state: ClusterState) -> list[Symptom]:
+        relapses = call_catching_errors(
+            partial(self._relapses.list_symptoms, state, self.log.problems)
+        )
+        # A service that cannot be checked is reported by `list_symptoms`.
+        return list_symptoms(state, self._etcd) + (relapses if isinstance(relapses, list) else [])
+
+    async def _store_log(self) -> None:
+        """Store a changed log. Alerts go out even if that fails: a full etcd is worth one."""
+        if (log := self.log) == self._stored:
+            return
+        txn = Txn((self._fence,), (Put(PROBLEMS_KEY, encode(log)),))
+        with contextlib.suppress(DrayError, TimeoutError):
+            async with asyncio.timeout(STORE_TIMEOUT_S):
+                if isinstance(await self._environment.store.commit(txn), Committed):
+                    self._stored = log
+
+    async def _poll_etcd(self) -> None:
+        """Ask etcd's servers apart from the main poll, since one that is down is slow to tell."""
+        environment = self._environment
+        while True:
+            await sleep_in_step(environment.clock, ETCD_POLL_INTERVAL_S)
+            with contextlib.suppress(DrayError):
+                status, is_own = await environment.store_status(), environment.has_managed_etcd
+                self._etcd = etcd_statuses(status, self._states.current(), "", "", is_own=is_own)

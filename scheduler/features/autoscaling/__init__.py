@@ -1,0 +1,1 @@
+"""Scales services with their load."""

@@ -1,0 +1,1 @@
+"""Reports the cluster's health and events, and manages its nodes and settings."""

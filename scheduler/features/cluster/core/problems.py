@@ -1,0 +1,123 @@
+"""Finds what is wrong with nodes, etcd and the leader's own work."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from dray.model import Availability, FaultKind, NodeCondition
+from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.condition_messages import describe_condition
+from dray.scheduler.state.core.symptoms import Symptom
+from dray.views import EtcdStatus, Node, Problem
+
+__all__ = ["describe_skipped", "list_cluster_symptoms", "list_node_symptoms"]
+
+DOWN_GRACE_S: Final = 30.0
+ZONE_GRACE_S: Final = 5.0  # its nodes go down one after another, having been silent for 30 s
+DISCONNECTED_GRACE_S: Final = 120.0  # its containers run, or it reboots
+FAULT_GRACE_S: Final = 60.0
+OVERLOAD_GRACE_S: Final = 600.0
+DISK_USED_FRACTION_MAX: Final = 0.9
+_DISK_FAULTS: Final = frozenset({FaultKind.DISK_FULL, FaultKind.INODES_LOW})
+_PRUNE_COMMAND: Final = "dray system df, then dray system prune"
+
+
+def list_node_symptoms(state: ClusterState) -> Iterator[Symptom]:
+    """Yield the symptoms of all nodes. A drained node may be switched off."""
+    observed = state.leader_state.observed.nodes if state.leader_state else {}
+    names_by_zone: dict[str, list[str]] = {}
+    for record in state.snapshot.nodes.values():
+        node, name = state.node_view(record), record.name
+        if node.condition is NodeCondition.READY:
+            yield from _list_fault_symptoms(node)
+        elif record.availability is Availability.DRAIN:
+            continue
+        elif record.node_id in observed and (zone := observed[record.node_id].cut_off_zone):
+            names_by_zone.setdefault(zone, []).append(name)
+        else:
+            message = f"{describe_condition(name, node.condition)}: {node.condition_reason}"
+            next_step = f"check the host; if it is gone for good, `dray node rm {name}`"
+            problem = Problem("node-down", name, "", "", name, message, next_step)
+            # The longer timer also runs while it changes condition.
+            yield Symptom("node-down", DISCONNECTED_GRACE_S, problem)
+            if (down_s := _find_earlier_downtime_s(state, node)) is not None:
+                yield Symptom("node-down", DOWN_GRACE_S, problem, down_s)
+    for zone, names in sorted(names_by_zone.items()):
+        yield Symptom("zone-down", ZONE_GRACE_S, _describe_zone_outage(zone, names))
+
+
+def _find_earlier_downtime_s(state: ClusterState, node: Node) -> float | None:
+    """Return how long a node was away before this leader found it down; None: it is not down.
+
+    A new leader needs up to a minute to judge a node that has never connected to it.
+    """
+    is_down = node.condition is NodeCondition.DOWN
+    if node.info is not None:  # it has connected in this term
+        return 0.0 if is_down else None
+    leader, record = state.snapshot.leader, node.record
+    verdict = state.snapshot.node_verdicts.get(record.node_id)
+    times = [verdict.down_since_unix_s] if verdict and verdict.down_since_unix_s else []
+    if not (is_down or times):
+        return None
+    times += [max(leader.record.since_unix_s, record.created_unix_s)] if leader else []
+    return state.now_unix_s - min((state.now_unix_s, *times))
+
+
+def _describe_zone_outage(zone: str, names: list[str]) -> Problem:
+    message = f"zone {zone} is cut off; its containers may still run on {', '.join(sorted(names))}"
+    next_step = "check the zone's network and power; `dray failover` shows when tasks are replaced"
+    return Problem("zone-down", f"zone {zone}", message=message, next_step=next_step)
+
+
+def _list_fault_symptoms(node: Node) -> Iterator[Symptom]:
+    name = node.record.name
+    for fault in node.faults:
+        if fault.kind in _DISK_FAULTS:
+            yield Symptom(
+                "disk", 0.0, Problem("disk", name, "", "", name, fault.message, _PRUNE_COMMAND)
+            )
+        elif fault.kind is not FaultKind.LIVE_RESTORE_OFF:  # a setting, which may be intended
+            grace_s = OVERLOAD_GRACE_S if fault.kind is FaultKind.DAEMON_LATE else FAULT_GRACE_S
+            problem = Problem(
+                "node", name, "", "", name, fault.message, "dray node doctor, on that node"
+            )
+            yield Symptom(fault.kind.name.lower(), grace_s, problem)
+    size_bytes = node.info.capacity.disk_bytes if node.info else 0
+    if node.usage and size_bytes and node.usage.disk_bytes >= DISK_USED_FRACTION_MAX * size_bytes:
+        message = f"Docker's disk is {100 * node.usage.disk_bytes // size_bytes} % full"
+        problem = Problem("disk", name, "", "", name, message, _PRUNE_COMMAND)
+        yield Symptom("disk", FAULT_GRACE_S, problem)
+
+
+def describe_skipped(state: ClusterState) -> Iterator[str]:
+    """Yield the records, projects and nodes that the leader cannot process."""
+    for key in sorted(state.snapshot.damaged):
+        yield describe_corrupt_record(state.snapshot, key)
+    yield from state.leader_state.problems if state.leader_state else ()
+
+
+def list_cluster_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> Iterator[Symptom]:
+    """Yield the symptoms of etcd's servers, and what the leader skips."""
+    if failing := [server for server in etcd if not server.is_healthy]:
+        spare = len(etcd) - len(failing) - (len(etcd) // 2 + 1)
+        risk = "; one more failure stops all changes and failovers" if spare == 0 else ""
+        message = f"{len(etcd) - len(failing)} of {len(etcd)} etcd servers are healthy{risk}"
+        problem = Problem(
+            "quorum", "etcd", message=_join(message, failing), next_step="dray status"
+        )
+        yield Symptom("quorum", DOWN_GRACE_S, problem)
+    for server in etcd:
+        if server.is_healthy and server.problems:
+            problem = Problem("cluster", f"etcd {server.endpoint}", message=server.problems[0])
+            yield Symptom("etcd", FAULT_GRACE_S, problem)
+    for message in describe_skipped(state):
+        topic = hashlib.sha256(message.partition(":")[0].encode()).hexdigest()[:16]
+        yield Symptom(topic, FAULT_GRACE_S, Problem("cluster", "cluster", message=message))
+
+
+def _join(message: str, servers: Iterable[EtcdStatus]) -> str:
+    causes = (f"{item.endpoint}: {next(iter(item.problems), 'no response')}" for item in servers)
+    return "; ".join((message, *causes))

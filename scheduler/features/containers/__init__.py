@@ -1,0 +1,1 @@
+"""Gives access to running containers: logs, commands, ports and files."""

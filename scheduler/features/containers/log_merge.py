@@ -1,0 +1,477 @@
+"""Merges the log lines of many nodes into one stream.
+
+Each node sends its tasks' lines in order. Without `follow` they are merged by time; with it they
+are forwarded as they arrive. A node that is unreachable, or fails midway, is reported by a notice
+in the stream. With `follow`, that node is retried until it is back, and resumes after the last line
+received. Any node may have archived logs, so those without tasks of the query are asked once too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, Final
+
+from dray.cluster.node_messages import OpenRelay
+from dray.convert import from_proto
+from dray.daemon.log_search import LinePattern
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, NotLeader
+from dray.model import ServiceKey, ServiceRevision
+from dray.names import NodeId, is_run_of, job_of_run, run_name
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.interfaces import Relay
+from dray.scheduler.state.core.lookup import find_project, find_service
+from dray.scheduler.state.environment import ApiEnvironment, StateProvider
+from dray.scheduler.store.core.records import ProjectRecord
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import (
+    LogLine,
+    LogLines,
+    LogNotice,
+    LogPosition,
+    LogPositions,
+    LogQuery,
+    ResponseHeader,
+    StreamLogsResponse,
+)
+
+__all__ = ["NODES_PER_QUERY_MAX", "RESUME_POSITIONS_MAX", "TAIL_LINES_MAX", "LogMerger"]
+
+TAIL_LINES_MAX: Final = 100_000
+NODES_PER_QUERY_MAX: Final = 500  # nodes of one query
+RESUME_POSITIONS_MAX: Final = 65_536  # resume positions in one query, one per attempt
+ARCHIVE_WIRE_MINOR: Final = 10  # first `wire_minor` of nodes that archive and filter logs
+_ARCHIVE_LOOKUPS_MAX: Final = 64  # nodes without tasks that one query waits for at once
+_LISTED_NODES_MAX: Final = 5
+_RETRY_INITIAL_S: Final = 0.25  # before a failed node is retried; doubles
+_RETRY_MAX_S: Final = 2.0
+_READ_AHEAD_MESSAGES: Final = 4  # of one node, 64 KiB each: read ahead of the merge
+_BATCH_BYTES_MAX: Final = 262_144  # of one reply, well below a message
+_END_OF_STREAM: Final = None
+
+
+class _NodeLogSource:
+    """The lines of one node, read a little ahead."""
+
+    def __init__(self) -> None:
+        self.queue: asyncio.Queue[LogLines | LogNotice | None] = asyncio.Queue(_READ_AHEAD_MESSAGES)
+
+
+@dataclass(frozen=True, slots=True)
+class _QueriedNodes:
+    """The nodes with tasks of a query, and the others, which may have archived logs."""
+
+    with_tasks: list[NodeId]
+    others: list[NodeId]
+    lookups: asyncio.Semaphore = field(
+        default_factory=lambda: asyncio.Semaphore(_ARCHIVE_LOOKUPS_MAX)
+    )
+
+
+class LogMerger:
+    """The log queries of one scheduler."""
+
+    def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
+        """Query nodes through the environment's relays."""
+        self._environment = environment
+        self._states = states
+
+    async def stream_responses(
+        self, request: Any, header: ResponseHeader
+    ) -> AsyncGenerator[StreamLogsResponse, None]:
+        """Yield the replies to a query; the first one has the header.
+
+        Raises:
+            DrayError: The query is refused.
+        """
+        query = from_proto(request.query, LogQuery, name="query")
+        state = self._states.current()
+        project = _validate_query(state, query)
+        if query.grep:
+            await asyncio.to_thread(LinePattern, query.grep)  # refuses a malformed one
+        query = replace(
+            query,
+            follow=query.follow and not query.previous,
+            kept_since_unix_s=project.created_unix_s,
+            kept_revisions=_list_kept_revisions(state.snapshot, query),
+            attempts=(),
+        )
+        yield StreamLogsResponse(header, is_filtered=query.has_filter)
+        nodes, skipped = _select_nodes(state, query)
+        if skipped:
+            yield StreamLogsResponse(notices=skipped)
+        if query.previous:
+            query, nodes, notices = await self._select_previous(query, nodes)
+            if notices:
+                yield StreamLogsResponse(notices=notices)
+        merge = (
+            self._follow_all_nodes(query, nodes)
+            if query.follow
+            else self._merge_lines(query, nodes)
+        )
+        is_explained = bool(nodes.with_tasks) or query.has_filter
+        async with contextlib.aclosing(merge) as replies:
+            async for reply in replies:
+                is_explained |= bool(reply.lines)
+                yield reply
+        if not is_explained:
+            yield StreamLogsResponse(notices=(LogNotice(None, message=_no_tasks_message(query)),))
+
+    async def _select_previous(
+        self, query: LogQuery, nodes: _QueriedNodes
+    ) -> tuple[LogQuery, _QueriedNodes, tuple[LogNotice, ...]]:
+        """Narrow a query to each slot's container that ended last, on whichever node."""
+        probe = replace(query, tail=1, grep="", since_unix_s=None, until_unix_s=None, read_to=())
+        last_lines: list[tuple[LogLine, NodeId]] = []
+        notices: list[LogNotice] = []
+
+        async def collect(node_id: NodeId, message: LogLines | LogNotice) -> None:
+            if isinstance(message, LogNotice):
+                notices.append(message)
+            else:
+                last_lines.extend((line, node_id) for line in message.lines)
+
+        async with asyncio.TaskGroup() as group:
+            for node_id in (*nodes.with_tasks, *nodes.others):
+                group.create_task(self._read_node(node_id, probe, nodes, partial(collect, node_id)))
+        newest = {
+            (job_of_run(line.slot.service) or line.slot.service, line.slot.slot): (line, node_id)
+            for line, node_id in sorted(last_lines, key=lambda item: item[0].unix_ns)
+            if line.slot is not None
+        }.values()
+        if not newest:
+            text = f"no ended container of {_format_targets(query)} has a log"
+            notices.append(LogNotice(None, message=text))
+        attempts = tuple(LogPosition(line.task_id, line.attempt) for line, _ in newest)
+        holders = _QueriedNodes(sorted({node_id for _, node_id in newest}), [])
+        return replace(query, attempts=attempts), holders, tuple(notices)
+
+    async def _merge_lines(
+        self, query: LogQuery, nodes: _QueriedNodes
+    ) -> AsyncGenerator[StreamLogsResponse, None]:
+        """Yield all lines in time order, and end."""
+
+        async def read(node_id: NodeId, source: _NodeLogSource) -> None:
+            await self._read_node(node_id, query, nodes, source.queue.put)
+            await source.queue.put(_END_OF_STREAM)
+
+        node_ids = (*nodes.with_tasks, *nodes.others)
+        sources = [_NodeLogSource() for _ in node_ids]
+        readers = [
+            asyncio.create_task(read(node_id, source), name="log reader")
+            for node_id, source in zip(node_ids, sources, strict=True)
+        ]
+        try:
+            heads: dict[int, list[LogLine]] = {}
+            for number, source in enumerate(sources):
+                async for notice in _load_next_lines(heads, number, source):
+                    yield StreamLogsResponse(notices=(notice,))
+            batch: list[LogLine] = []
+            size_bytes = 0
+            while heads:
+                number = min(heads, key=lambda index: heads[index][-1].unix_ns)
+                line = heads[number].pop()
+                batch.append(line)
+                size_bytes += len(line.line) + 64
+                if not heads[number]:
+                    del heads[number]
+                    async for notice in _load_next_lines(heads, number, sources[number]):
+                        yield StreamLogsResponse(notices=(notice,))
+                if size_bytes >= _BATCH_BYTES_MAX:
+                    yield StreamLogsResponse(lines=tuple(batch))
+                    batch, size_bytes = [], 0
+            if batch:
+                yield StreamLogsResponse(lines=tuple(batch))
+        finally:
+            await _cancel_all(readers)
+
+    async def _follow_all_nodes(
+        self, query: LogQuery, nodes: _QueriedNodes
+    ) -> AsyncGenerator[StreamLogsResponse, None]:
+        """Yield lines as they arrive, also of nodes that get tasks of the query later."""
+        shared: asyncio.Queue[LogLines | LogNotice] = asyncio.Queue(_READ_AHEAD_MESSAGES)
+        reading = asyncio.create_task(
+            self._run_node_followers(query, nodes, shared), name="log nodes"
+        )
+        try:
+            while True:
+                message = await _next_message(shared, reading)
+                if isinstance(message, LogLines):
+                    yield StreamLogsResponse(lines=message.lines)
+                else:
+                    yield StreamLogsResponse(notices=(message,))
+        finally:
+            await _cancel_all([reading])
+
+    async def _run_node_followers(
+        self, query: LogQuery, nodes: _QueriedNodes, shared: asyncio.Queue[LogLines | LogNotice]
+    ) -> None:
+        """Run a reader for every node that has tasks of the query, until cancelled.
+
+        Raises:
+            NotLeader: Another scheduler leads now.
+        """
+        known: set[NodeId] = set()
+        # The tasks of later nodes are new: all of their lines are read.
+        later = replace(query, tail=None, removed_since_unix_s=self._environment.clock.unix_s())
+        lookups: dict[NodeId, asyncio.Task[LogPositions]] = {}
+
+        async def look_up(node_id: NodeId) -> LogPositions:
+            positions = LogPositions(query.read_to)
+
+            async def deliver(message: LogLines | LogNotice) -> None:
+                positions.note(message.lines if isinstance(message, LogLines) else ())
+                await shared.put(message)
+
+            await self._read_node(node_id, query, nodes, deliver)
+            return positions
+
+        async def follow(node_id: NodeId) -> None:
+            rest = query if node_id in nodes.with_tasks else later
+            if node_id in lookups:  # it may have sent the new task's first lines already
+                rest = (await lookups[node_id]).rest_of(later, 0.0)
+            await self._follow_node(node_id, rest, shared)
+
+        try:
+            async with asyncio.TaskGroup() as group:
+                lookups.update((key, group.create_task(look_up(key))) for key in nodes.others)
+                while True:
+                    state = self._states.current()
+                    for node_id in (*nodes.with_tasks, *_nodes_for_query(state, query)):
+                        if node_id not in known:
+                            known.add(node_id)
+                            group.create_task(follow(node_id))
+                    await self._environment.mirror.wait_changed(state.snapshot.revision)
+        except* NotLeader as errors:
+            failure = errors.exceptions[0]
+        raise failure  # Python 3.11.2 wraps an error raised inside `except*` in a new group
+
+    async def _follow_node(
+        self, node_id: NodeId, query: LogQuery, shared: asyncio.Queue[LogLines | LogNotice]
+    ) -> None:
+        """Follow one node's lines, resuming from the last position after a disconnect."""
+        clock = self._environment.clock
+        started_unix_s = clock.unix_s()
+        positions = LogPositions(query.read_to)
+        node_query, pause_s, is_disconnected, has_begun = query, _RETRY_INITIAL_S, False, False
+        while True:
+            try:
+                async with self._open_relay(node_id, node_query) as relay:
+                    pause_s, is_disconnected = _RETRY_INITIAL_S, False
+                    async for message in relay.output():
+                        if isinstance(message, LogLines):
+                            positions.note(message.lines)
+                            has_begun = True
+                        if isinstance(message, LogLines | LogNotice):
+                            await shared.put(message)
+                return
+            except NotLeader:
+                raise
+            except DrayError as error:
+                is_removed = node_id not in self._environment.mirror.snapshot.nodes
+                if is_removed or not error.retryable:
+                    await shared.put(self._missing_lines_notice(node_id, error))
+                    return
+                if not is_disconnected:
+                    is_disconnected = True
+                    await shared.put(self._delayed_lines_notice(node_id, error))
+            if has_begun or query.tail == 0:  # else the last lines are still to come
+                node_query = positions.rest_of(query, started_unix_s)
+            await clock.sleep(pause_s)
+            pause_s = min(2 * pause_s, _RETRY_MAX_S)
+
+    async def _read_node(
+        self,
+        node_id: NodeId,
+        query: LogQuery,
+        nodes: _QueriedNodes,
+        deliver: Callable[[LogLines | LogNotice], Awaitable[None]],
+    ) -> None:
+        """Deliver the lines that a node has now; a failure becomes a notice."""
+        has_tasks = node_id in nodes.with_tasks
+        try:
+            async with contextlib.AsyncExitStack() as lookup:
+                if not has_tasks:  # most have no lines: they should not use up the relays
+                    await lookup.enter_async_context(nodes.lookups)
+                async with self._open_relay(node_id, replace(query, follow=False)) as relay:
+                    async for message in relay.output():
+                        await lookup.aclose()
+                        if isinstance(message, LogLines | LogNotice):
+                            await deliver(message)
+        except DrayError as error:
+            text = f"logs of removed containers on node {self._node_name(node_id)} may be missing"
+            await deliver(
+                self._missing_lines_notice(node_id, error)
+                if has_tasks
+                else LogNotice(None, message=f"{text}: {error.message}")
+            )
+
+    @contextlib.asynccontextmanager
+    async def _open_relay(self, node_id: NodeId, query: LogQuery) -> AsyncIterator[Relay]:
+        """Open a relay to a node; refuse one that would ignore the query's filters."""
+        async with self._environment.relays.open(node_id, OpenRelay(logs=query)) as relay:
+            if query.has_filter and _is_outdated(self._states.current(), node_id):
+                raise FailedPrecondition("its version of dray cannot filter logs; upgrade it")
+            yield relay
+
+    def _missing_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
+        text = f"lines from node {self._node_name(node_id)} are missing: {error.message}"
+        return LogNotice(None, node_id, text)
+
+    def _delayed_lines_notice(self, node_id: NodeId, error: DrayError) -> LogNotice:
+        node_name = self._node_name(node_id)
+        text = f"lines from node {node_name} will follow when it is back: {error.message}"
+        return LogNotice(None, node_id, text)
+
+    def _node_name(self, node_id: NodeId) -> str:
+        record = self._environment.mirror.snapshot.nodes.get(node_id)
+        return record.name if record else node_id
+
+
+async def _next_message(
+    shared: asyncio.Queue[LogLines | LogNotice], reading: asyncio.Task[None]
+) -> LogLines | LogNotice:
+    """Return the next message, or raise the error that ended the reading."""
+    getting = asyncio.create_task(shared.get())
+    try:
+        await asyncio.wait({getting, reading}, return_when=asyncio.FIRST_COMPLETED)
+        if not getting.done():
+            reading.result()
+        return await getting
+    finally:
+        if not getting.done():
+            await _cancel_all([getting])
+
+
+async def _load_next_lines(
+    heads: dict[int, list[LogLine]], number: int, source: _NodeLogSource
+) -> AsyncIterator[LogNotice]:
+    """Load the next lines of a source, newest first; yield the notices before them."""
+    while (message := await source.queue.get()) is not _END_OF_STREAM:
+        if isinstance(message, LogNotice):
+            yield message
+        elif message.lines:
+            heads[number] = list(reversed(message.lines))
+            return
+
+
+async def _cancel_all(tasks: Sequence[asyncio.Task[Any]]) -> None:
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tasks)
+
+
+def _validate_query(state: ClusterState, query: LogQuery) -> ProjectRecord:
+    """Validate a log query, and return its project."""
+    if query.tail is not None and not 0 <= query.tail <= TAIL_LINES_MAX:
+        raise InvalidRequest(
+            f"tail is {query.tail}; it must be from 0 to {TAIL_LINES_MAX}",
+            context={"field": "query.tail"},
+        )
+    if len(query.read_to) > RESUME_POSITIONS_MAX:
+        raise InvalidRequest(
+            f"a query may resume at most {RESUME_POSITIONS_MAX} attempts",
+            context={"field": "query.read_to"},
+        )
+    if query.slots and len(query.services) != 1:
+        raise InvalidRequest("slots need exactly one service")
+    project = find_project(state.snapshot, query.project)
+    finished_runs = {
+        run_name(key.service, number)
+        for key, number in state.snapshot.run_verdicts
+        if key.project == query.project
+    }
+    last_revisions = {counter.service: counter.service_revision for counter in project.counters}
+    for service in query.services:  # a removed one may have archived logs
+        if service not in finished_runs and service not in last_revisions:
+            find_service(state.snapshot, query.project, service)
+    if query.revision is not None:
+        if len(query.services) != 1:
+            raise InvalidRequest("a revision needs exactly one service")
+        if not 1 <= query.revision <= last_revisions.get(query.services[0], 0):
+            name = f"{query.project}/{query.services[0]}"
+            raise NotFound(
+                f"{name} has no revision {query.revision}", hint=f"see `dray history {name}`"
+            )
+    return project
+
+
+def _list_kept_revisions(snapshot: Snapshot, query: LogQuery) -> tuple[int, ...]:
+    """Return the revisions before the queried one whose tasks it kept, as scaling does."""
+    if query.revision is None:
+        return ()
+    key, number = ServiceKey(query.project, query.services[0]), query.revision
+    while (
+        (record := snapshot.service_revision(key, ServiceRevision(number))) is not None
+        and (before := snapshot.service_revision(key, ServiceRevision(number - 1))) is not None
+        and record.spec.keeps_tasks_of(before.spec)
+    ):
+        number -= 1
+    return tuple(range(number, query.revision))
+
+
+def _is_outdated(state: ClusterState, node_id: NodeId) -> bool:
+    """Return whether a node's release neither archives nor filters logs."""
+    observed = state.leader_state.observed.nodes.get(node_id) if state.leader_state else None
+    info = observed.info if observed else None
+    return info is not None and info.wire_minor < ARCHIVE_WIRE_MINOR
+
+
+def _select_nodes(
+    state: ClusterState, query: LogQuery
+) -> tuple[_QueriedNodes, tuple[LogNotice, ...]]:
+    """Return the nodes to ask, and a notice for those that cannot have archived logs."""
+    with_tasks = _nodes_for_query(state, query)
+    # The record of a run has all its nodes.
+    is_run = bool(query.services) and all(map(job_of_run, query.services))
+    if is_run or query.removed_since_unix_s or query.tail == 0:
+        return _QueriedNodes(with_tasks, []), ()
+    records = state.snapshot.nodes
+    outdated = {node_id for node_id in records if _is_outdated(state, node_id)}
+    nodes = _QueriedNodes(with_tasks, sorted(records.keys() - outdated - set(with_tasks)))
+    if not outdated or not (query.has_filter or query.tail is None):
+        return nodes, ()
+    names = sorted(records[node_id].name for node_id in outdated)
+    listed = ", ".join(names[:_LISTED_NODES_MAX]) + (", …" if names[_LISTED_NODES_MAX:] else "")
+    text = f"nodes with an older version of dray keep no logs of removed containers: {listed}"
+    return nodes, (LogNotice(None, message=text),)
+
+
+def _format_targets(query: LogQuery) -> str:
+    names = [f"{query.project}/{service}" for service in query.services] or [query.project]
+    return ", ".join([f"{names[0]}.{number}" for number in query.slots] or names)
+
+
+def _no_tasks_message(query: LogQuery) -> str:
+    """Return the notice for a query that no node has tasks of."""
+    return (
+        f"{_format_targets(query)} has no tasks, so there are no lines (see `dray ps`; `dray "
+        "explain` shows why a task exited)"
+    )
+
+
+def _nodes_for_query(state: ClusterState, query: LogQuery) -> list[NodeId]:
+    """Return the nodes that have tasks of the query, or outputs of jobs that it names."""
+
+    def is_named(name: str) -> bool:
+        names = query.services
+        return name in names or any(is_run_of(name, job) for job in names)
+
+    node_ids = {
+        held.node_id
+        for key in state.service_keys(query.project)
+        if not query.services or is_named(key.service)
+        for held in state.task_index.tasks_of_service(key)
+        if not query.slots or held.task.slot.slot in query.slots
+    }
+    for slot, end in state.snapshot.job_verdicts.items():
+        if slot.project == query.project and is_named(slot.service) and end.node_id:
+            node_ids.add(end.node_id)
+    for (key, number), run in state.snapshot.run_verdicts.items():
+        if key.project == query.project and is_named(run_name(key.service, number)):
+            node_ids.update(run.node_ids)
+    return sorted(node_ids & state.snapshot.nodes.keys())[:NODES_PER_QUERY_MAX]

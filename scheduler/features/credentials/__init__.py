@@ -1,0 +1,1 @@
+"""Manages users, join tokens, deploy keys, the cluster's CAs and the key of its secrets."""

@@ -1,0 +1,1 @@
+"""Validates and drafts the writes of users, tokens and keys."""

@@ -1,0 +1,112 @@
+"""Decides whether a joining host may have the node id that it claims, and registers its key.
+
+Node ids are public, so a token alone only admits new ones.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from dray.cluster.node_messages import Refused
+from dray.errors import FailedPrecondition, PermissionDenied
+from dray.names import NodeId
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.nodes.core.admission import register_new_node
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import node_key
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
+from dray.views import JoinToken, TokenKind
+
+__all__ = ["NodeClaim", "admit_node", "record_node_key"]
+
+
+@dataclass(frozen=True, slots=True)
+class NodeClaim:
+    """The identity that a host asks for, and the keys that it has proven to have.
+
+    Attributes:
+        node_id: The node's id.
+        name: The node's name.
+        key_sha256: The key of the new certificate.
+        previous_key_sha256: An earlier key; empty: none.
+        is_certified: A trusted CA has certified the earlier key for this id.
+    """
+
+    node_id: NodeId
+    name: str
+    key_sha256: str
+    previous_key_sha256: str = ""
+    is_certified: bool = False
+
+
+def admit_node(draft: Draft, token: JoinToken, claim: NodeClaim, call: WriteContext) -> Draft:
+    """Add a node's registration, or its new key, to the write that redeems its token.
+
+    Raises:
+        PermissionDenied: The host has not proven that it is this node.
+        FailedPrecondition: The cluster is full, or the name is malformed.
+    """
+    snapshot = draft.snapshot_after
+    _check_claim(snapshot, token, claim)
+    if claim.node_id in snapshot.nodes:
+        txn = record_node_key(snapshot, claim.node_id, claim.key_sha256)
+    else:
+        entry = register_new_node(
+            snapshot, claim.node_id, claim.name, call.now_unix_s, key_sha256=claim.key_sha256
+        )
+        if isinstance(entry, Refused):
+            raise FailedPrecondition(entry.message)
+        assert entry.txn is not None
+        txn = entry.txn
+        snapshot = replace(snapshot, nodes={**snapshot.nodes, claim.node_id: entry.record})
+    return replace(
+        draft,
+        compares=(*draft.compares, *txn.compares),
+        operations=(*draft.operations, *txn.operations),
+        snapshot_after=snapshot,
+    )
+
+
+def record_node_key(snapshot: Snapshot, node_id: NodeId, key_sha256: str) -> Txn:
+    """Return the write of a node's latest key; empty if its record is missing or unreadable."""
+    key, record = node_key(node_id), snapshot.nodes.get(node_id)
+    if record is None or key in snapshot.damaged:
+        return Txn((), ())
+    return Txn(
+        (Compare(key, CompareField.MOD_REVISION, snapshot.mod_revisions[key]),),
+        (Put(key, encode(replace(record, key_sha256=key_sha256))),),
+    )
+
+
+def _check_claim(snapshot: Snapshot, token: JoinToken, claim: NodeClaim) -> None:
+    if token.node_id not in (None, claim.node_id):
+        raise PermissionDenied(
+            "this token is for another node", hint="`dray token` creates one for new nodes"
+        )
+    if claim.is_certified:
+        return
+    record = snapshot.nodes.get(claim.node_id)
+    if record is None:
+        if token.node_id is not None or _has_tasks_or_volumes(snapshot, claim.node_id):
+            raise PermissionDenied(
+                "the node with this host's id was removed from the cluster",
+                hint="run `dray leave`, then join as a new node",
+            )
+        return
+    if record.key_sha256:
+        is_proven = record.key_sha256 in (claim.key_sha256, claim.previous_key_sha256)
+    else:
+        is_proven = token.is_for_migration
+    if not is_proven and token.node_id is None:
+        flag = " --manager" if token.kind is TokenKind.MANAGER else ""
+        raise PermissionDenied(
+            f"node {record.name} has already joined, and this host does not have its key",
+            hint=f"an admin can create a token for it: `dray token --node {record.name}{flag}`",
+        )
+
+
+def _has_tasks_or_volumes(snapshot: Snapshot, node_id: NodeId) -> bool:
+    assignment = snapshot.assignments.get(node_id)
+    pins = snapshot.volume_pins.values()
+    return bool(assignment and assignment.tasks) or any(pin.node_id == node_id for pin in pins)

@@ -1,0 +1,164 @@
+"""Handles the RPCs that show and rotate the cluster's CAs, and the key that encrypts secrets."""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Mapping
+
+from dray.access.authority import CertificateAuthority
+from dray.access.identity import Identity
+from dray.addresses import parse_host_port
+from dray.api.v1 import cluster_pb2
+from dray.errors import FailedPrecondition
+from dray.names import NodeId
+from dray.scheduler.access.certificates import cross_sign_cas, encrypt_ca
+from dray.scheduler.access.core.ca_rotation import describe_cas, find_old_ca_dependents
+from dray.scheduler.access.core.etcd_ca_rotation import managers_on_old_ca
+from dray.scheduler.access.core.secrets_keys import (
+    describe_secrets_keys,
+    initial_sealing_record,
+    schedulers_missing_key,
+    values_with_old_key,
+)
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.writer import WriteHandlers
+from dray.scheduler.features.credentials.core import ca_rotation, secrets_keys
+from dray.scheduler.features.credentials.deploy_keys import warn_of_retired_pins
+from dray.scheduler.planning.reconcile import NodeObservation
+from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.store.core.sealing import KEY_BYTES
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import GetAuthorityResponse, GetSecretsKeysResponse
+
+
+class CaHandlers:
+    """One scheduler's handlers of the CA RPCs."""
+
+    def __init__(
+        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
+    ) -> None:
+        """Store the dependencies; all changes go through `writes`."""
+        self._environment = environment
+        self._states = states
+        self._writes = writes
+
+    async def get_authority(self, _: cluster_pb2.GetAuthorityRequest) -> HandlerResult:
+        """Return the trusted CAs, and the nodes, users and tokens that depend on an old one."""
+        self._environment.require_issuer()
+        state = self._states.current()
+        record = state.snapshot.authority
+        assert record is not None, "certificates without a CA"
+        dependents = find_old_ca_dependents(
+            state.snapshot, self._node_observations(), state.now_unix_s
+        )
+        reply = GetAuthorityResponse(
+            authorities=describe_cas(record, state.now_unix_s),
+            nodes=dependents.nodes,
+            users=dependents.users,
+            tokens=dependents.tokens,
+            managers=managers_on_old_ca(state.snapshot),
+        )
+        return HandlerResult(reply, state)
+
+    async def replace_authority(
+        self, request: cluster_pb2.ReplaceAuthorityRequest
+    ) -> HandlerResult:
+        """Start a rotation: create a new cluster CA and a new etcd CA."""
+        self._environment.require_issuer()
+        now_unix_s = self._environment.clock.unix_s()
+        cluster_ca, etcd_ca = (
+            encrypt_ca(CertificateAuthority.new(now_unix_s), self._environment.sealer, now_unix_s)
+            for _ in range(2)
+        )
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return ca_rotation.add_signing_ca(snapshot, cluster_ca, etcd_ca, call)
+
+        return await self._writes.commit_or_dry_run(request, draft)
+
+    async def retire_authorities(
+        self, request: cluster_pb2.RetireAuthoritiesRequest
+    ) -> HandlerResult:
+        """Stop trusting all CAs except the signing one."""
+        self._environment.require_issuer()
+        observed = self._node_observations()
+        caller = Identity.parse(request.header.caller)
+        name = caller.name if caller else ""
+        members = (await self._environment.store_status()).members
+        unhealthy = tuple(member.address for member in members if not member.healthy)
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            assert snapshot.authority is not None, "certificates without a CA"
+            chain = cross_sign_cas(snapshot.authority, self._environment.sealer, call.now_unix_s)
+            return ca_rotation.retire_old_cas(
+                snapshot,
+                observed,
+                call,
+                caller=name,
+                away=unhealthy,
+                cross_signatures=chain,
+                force=request.force,
+            )
+
+        result = await self._writes.commit_or_dry_run(request, draft)
+        warnings = (*result.warnings, *warn_of_retired_pins(result.state.snapshot))
+        return dataclasses.replace(result, warnings=warnings)
+
+    def _node_observations(self) -> Mapping[NodeId, NodeObservation]:
+        """Return the leader's view of nodes; these RPCs are always served by the leader."""
+        memory = self._states.current().leader_state
+        return memory.observed.nodes if memory else {}
+
+
+class SecretsKeyHandlers:
+    """One scheduler's handlers of the secrets key RPCs."""
+
+    def __init__(
+        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
+    ) -> None:
+        """Store the dependencies; all changes go through `writes`."""
+        self._environment = environment
+        self._states = states
+        self._writes = writes
+
+    async def get_secrets_keys(self, _: cluster_pb2.GetSecretsKeysRequest) -> HandlerResult:
+        """Return the keys, and the progress of their rotation."""
+        state = self._states.current()
+        snapshot, sealer = state.snapshot, self._environment.sealer
+        record = snapshot.sealing or initial_sealing_record(sealer)
+        reply = GetSecretsKeysResponse(
+            keys=describe_secrets_keys(record),
+            left=len(values_with_old_key(snapshot, record)),
+            schedulers=schedulers_missing_key(snapshot),
+        )
+        return HandlerResult(reply, state)
+
+    async def rotate_secrets_key(
+        self, request: cluster_pb2.RotateSecretsKeyRequest
+    ) -> HandlerResult:
+        """Create a new key, which becomes active once all schedulers have it."""
+        if not self._environment.can_write_key_file:
+            raise FailedPrecondition(
+                "this scheduler may not write its file with the secrets key",
+                hint="docs/guides/external-etcd.md says how to replace it by hand",
+            )
+        key = self._environment.random_bytes(KEY_BYTES)
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return secrets_keys.rotate_key(snapshot, self._environment.sealer, key, call)
+
+        return await self._writes.commit_or_dry_run(request, draft)
+
+    async def retire_secrets_keys(
+        self, request: cluster_pb2.RetireSecretsKeysRequest
+    ) -> HandlerResult:
+        """Remove all keys except the active one, once no manager needs another."""
+        managers: tuple[str, ...] = ()
+        if self._environment.has_managed_etcd:
+            servers = (await self._environment.store_status()).members
+            managers = tuple(parse_host_port(server.address).host for server in servers)
+
+        def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
+            return secrets_keys.retire_old_keys(snapshot, self._environment.sealer, managers)
+
+        return await self._writes.commit_or_dry_run(request, draft)

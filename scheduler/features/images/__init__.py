@@ -1,0 +1,1 @@
+"""Brings images to nodes, keeps a second copy of built ones, and removes unused ones."""

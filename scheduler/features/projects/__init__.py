@@ -1,0 +1,1 @@
+"""Applies, changes, lists and explains projects, with their services, jobs and tasks."""

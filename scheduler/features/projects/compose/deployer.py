@@ -1,0 +1,171 @@
+"""Deploys bundles: loads one, pins its images, and applies it like any other project."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import io
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from dray.api.v1 import cluster_pb2, spec_pb2
+from dray.convert import from_proto, to_proto
+from dray.deploy.images.image_pins import pin_images
+from dray.deploy.images.prepull import prepull_images
+from dray.errors import DrayError
+from dray.model import ProjectSpec
+from dray.scheduler.api.calls import RpcMiddleware
+from dray.scheduler.commands.commit import WriteIntent
+from dray.scheduler.commands.writer import ApplyDrafter, WriteHandlers
+from dray.scheduler.features.containers.relayed import StreamHandlers
+from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
+from dray.scheduler.features.projects.compose.image_calls import SchedulerImageCalls
+from dray.scheduler.features.projects.compose.loader import BundleLoader
+from dray.scheduler.features.projects.reads import ReadHandlers
+from dray.scheduler.state.core.lookup import project_spec
+from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.views import ApplyProjectResponse
+
+__all__ = ["ComposeDeployer"]
+
+_DRY_RUN_TIMEOUT_S: Final = 15.0
+_PULL_TIMEOUT_S: Final = 300.0  # then the rollout starts anyway; clients allow 400 s for the call
+
+
+class _WarningCollector:
+    """A `DeployOutput` that keeps warnings for the response, and drops progress lines."""
+
+    def __init__(self) -> None:
+        self.err = io.StringIO()
+        self.is_color = False
+
+    def warn(self, text: str) -> None:
+        self.err.write(f"{text}\n")
+
+    def list_warnings(self) -> list[str]:
+        lines = self.err.getvalue().splitlines()
+        return [text for line in lines if (text := line.partition("warning: ")[2])]
+
+
+class ComposeDeployer:
+    """Deploys bundles on any scheduler: call `load`, then `apply`.
+
+    Each takes `authorize`, which gets the project's name and raises if the caller may not change
+    it. Both can take seconds, in which the caller may lose that right.
+    """
+
+    def __init__(
+        self,
+        environment: ApiEnvironment,
+        states: StateProvider,
+        middleware: RpcMiddleware,
+        reads: ReadHandlers,
+        writes: WriteHandlers,
+        streams: StreamHandlers,
+    ) -> None:
+        """Store the dependencies."""
+        self._environment = environment
+        self._states = states
+        self._middleware = middleware
+        self._writes = writes
+        self._loader = BundleLoader()
+        self._make_calls = partial(SchedulerImageCalls, environment, middleware, reads, streams)
+
+    async def load(
+        self, bundle: ComposeBundle, caller: str, authorize: Callable[[str], None]
+    ) -> LoadedBundle:
+        """Return a bundle's project, without changing anything; a caller's loads run in turn.
+
+        Raises:
+            DrayError: The files have errors or exceed a limit, or `authorize` refused.
+        """
+
+        def get_deployed(name: str) -> ProjectSpec:
+            authorize(name)
+            snapshot = self._environment.mirror.snapshot
+            return project_spec(snapshot, name) if name in snapshot.projects else ProjectSpec(name)
+
+        return await self._loader.load(bundle, caller, get_deployed)
+
+    async def apply(
+        self,
+        loaded: LoadedBundle,
+        request: cluster_pb2.ApplyProjectRequest,
+        intent: WriteIntent,
+        authorize: Callable[[str], None],
+        draft_apply: ApplyDrafter | None = None,
+    ) -> HandlerResult:
+        """Pin and pull a project's images and apply it; the reply is an `ApplyProjectResponse`.
+
+        Args:
+            loaded: The project.
+            request: The caller and the options. Its `project` is set here, and so is an absent
+                `source`.
+            intent: Makes it idempotent; its method is "ApplyProject".
+            authorize: See the class.
+            draft_apply: As in `WriteHandlers.apply_spec`.
+
+        Raises:
+            DrayError: It was refused; with file and line if a Compose field is the cause.
+        """
+        request.project.name = loaded.project.name
+        request.orphans[:] = loaded.orphans
+        if not request.HasField("source"):
+            request.source.CopyFrom(to_proto(loaded.source, spec_pb2.ProjectSource))
+        output = _WarningCollector()
+        try:
+            # A retry must get the first result, even if the registry is down by now.
+            result = None if request.write.dry_run else await self._writes.find_result(intent)
+            if result is None:
+                project = await self._prepare_images(loaded, request, output)
+                authorize(project.name)
+                result = await self._apply_project(request, project, intent, draft_apply)
+        except DrayError as error:
+            _add_position(error, loaded)
+            raise
+        warnings = (*result.warnings, *loaded.warnings, *output.list_warnings())
+        return dataclasses.replace(result, warnings=warnings)
+
+    async def _prepare_images(
+        self,
+        loaded: LoadedBundle,
+        request: cluster_pb2.ApplyProjectRequest,
+        output: _WarningCollector,
+    ) -> ProjectSpec:
+        """Pin the images, and pull the new ones: a misspelt tag must not stop a container."""
+        calls, clock = self._make_calls(request.header), self._environment.clock
+        logins = {login.registry: login.auth for login in request.registry_credentials}
+        project = await pin_images(
+            calls, loaded.project, logins, output.warn, pull=loaded.pull, clock=clock
+        )
+        if not request.write.dry_run:
+            await prepull_images(calls, output, project, logins, _PULL_TIMEOUT_S)
+        return project
+
+    async def _apply_project(
+        self,
+        request: cluster_pb2.ApplyProjectRequest,
+        project: ProjectSpec,
+        intent: WriteIntent,
+        draft_apply: ApplyDrafter | None,
+    ) -> HandlerResult:
+        if not request.write.dry_run or self._environment.remote_leader() is None:
+            await self._states.update_index()
+            return await self._writes.apply_spec(request, project, intent, draft_apply)
+        request.project.CopyFrom(await asyncio.to_thread(to_proto, project, spec_pb2.ProjectSpec))
+        message = await self._middleware.call_leader("ApplyProject", request, _DRY_RUN_TIMEOUT_S)
+        response = await asyncio.to_thread(from_proto, message, ApplyProjectResponse)
+        return HandlerResult(response, self._states.current(), response.header.warnings)
+
+
+def _add_position(error: DrayError, loaded: LoadedBundle) -> None:
+    """Add the position of the field that an error names, or of its nearest parent."""
+    field = error.context.get("field", "").partition("[")[0]
+    while field and field not in loaded.positions:
+        field = field.rpartition(".")[0]
+    if field:
+        position = loaded.positions[field]
+        error.message = f"{position}: {error.message}"
+        parts = {name: str(value) for name, value in dataclasses.asdict(position).items()}
+        error.context = {**parts, **error.context}

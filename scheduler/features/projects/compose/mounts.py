@@ -1,0 +1,187 @@
+"""Resolves a bundle's relative bind mounts by the rules of `dray up`.
+
+One thing differs: `dray up` can keep `./data` as a path on the nodes, because it knows the project
+directory. A bundle has none, so such a mount keeps the path that is deployed, or is refused.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import posixpath
+from collections.abc import Iterator, Mapping
+
+from dray.compose import Loaded
+from dray.compose.mounts.local_mounts import (
+    COPIED_DIRECTORY_BYTES_MAX,
+    COPIED_DIRECTORY_FILES_MAX,
+    PLACEHOLDER_FILE_NAMES,
+    LocalFile,
+    LocalMountSources,
+    MountSource,
+    MountSourceKind,
+    replace_mounts_with_copies,
+)
+from dray.compose.mounts.mount_plan import (
+    ClusterFacts,
+    ServiceBindMount,
+    iter_bind_mounts,
+    make_mount_problem,
+    plan_mounts,
+)
+from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
+from dray.model import FileMount, ProjectSpec, ServiceSpec
+from dray.scheduler.features.projects.compose.bundle import ROOT, BundleFiles
+
+__all__ = ["resolve_bundle_mounts"]
+
+
+def resolve_bundle_mounts(
+    loaded: Loaded,
+    files: BundleFiles,
+    directory: str,
+    deployed: ProjectSpec,
+    *,
+    is_recreated: bool,
+) -> Loaded:
+    """Return the project with copies of its mounted files, or with refusals.
+
+    Args:
+        loaded: The project.
+        files: Its files.
+        directory: The project directory among them.
+        deployed: The project as the cluster has it; without services if it is new.
+        is_recreated: All tasks are replaced anyway.
+    """
+    binds = [
+        bind
+        for bind in iter_bind_mounts(loaded.project)
+        if bind.mount.source in loaded.local_sources or f"{bind.path}/".startswith(f"{ROOT}/")
+    ]
+    local = {bind.mount.source for bind in binds}
+    sources = _SourceReader(files, directory, local, deployed).sources
+    node_paths = dict(_match_deployed_paths(binds, directory, deployed))
+    # The planner must recognize the deployed mounts, or a copy could hide a node's data.
+    cluster = ClusterFacts(
+        _replace_sources(deployed, {node: path for path, node in node_paths.items()})
+    )
+    plan = plan_mounts(loaded.project, loaded.config, sources, cluster, is_recreated=is_recreated)
+    refusals, warnings = [], list(loaded.warnings)
+    for bind in binds:
+        source = sources.read_source(bind.mount.source)
+        if (bind.service.name, bind.mount.target) in plan.copied_mounts:
+            if not bind.mount.read_only:
+                text = f"{bind.path} is copied to the containers, read-only"
+                warnings.append(make_mount_problem(loaded.config, bind, text, ""))
+        elif bind.mount.source not in node_paths:
+            refusals.append(make_mount_problem(loaded.config, bind, *_explain(bind, source)))
+        elif source.has_content:
+            text = f"{bind.path} is not copied: the node's {node_paths[bind.mount.source]} stays"
+            warnings.append(make_mount_problem(loaded.config, bind, f"{text} mounted", ""))
+    project = replace_mounts_with_copies(loaded.project, sources, plan.copied_mounts)
+    return dataclasses.replace(
+        loaded,
+        project=_replace_sources(project, node_paths),
+        refusals=tuple(refusals),
+        warnings=tuple(warnings),
+    )
+
+
+def _match_deployed_paths(
+    binds: list[ServiceBindMount], directory: str, deployed: ProjectSpec
+) -> Iterator[tuple[str, str]]:
+    """Yield each source that is deployed already, with its path on the nodes."""
+    by_target = {(old.service.name, old.mount.target): old for old in iter_bind_mounts(deployed)}
+    candidates: dict[str, set[str]] = {}
+    for bind in binds:
+        parts = posixpath.relpath(bind.path, directory).split("/")
+        tail = "".join(f"/{part}" for part in parts if part not in (".", ".."))
+        old = by_target.get((bind.service.name, bind.mount.target))
+        if old is not None and old.path.endswith(tail):
+            candidates.setdefault(bind.mount.source, set()).add(old.mount.source)
+    return ((source, min(paths)) for source, paths in candidates.items() if len(paths) == 1)
+
+
+def _replace_sources(project: ProjectSpec, paths: Mapping[str, str]) -> ProjectSpec:
+    def convert(service: ServiceSpec) -> ServiceSpec:
+        mounts = tuple(
+            dataclasses.replace(mount, source=paths.get(mount.source, mount.source))
+            for mount in service.task.container.mounts
+        )
+        container = dataclasses.replace(service.task.container, mounts=mounts)
+        task = dataclasses.replace(service.task, container=container)
+        return dataclasses.replace(service, task=task)
+
+    return dataclasses.replace(project, services=tuple(map(convert, project.services)))
+
+
+def _explain(bind: ServiceBindMount, source: MountSource) -> tuple[str, str]:
+    """Return why a mount is not copied, and what to do."""
+    if source.files is not None:
+        cause, fix = "may be written to", "add `:ro` to its mounts if it is only read"
+    elif source.kind is MountSourceKind.MISSING:
+        cause, fix = source.not_copyable_reason, "add it"
+    else:
+        cause, fix = source.not_copyable_reason, "put it into the image"
+    return (
+        f"{bind.path} {cause}, so it cannot be copied to the nodes",
+        f"{fix}; for data, use a named volume or an absolute path on the nodes",
+    )
+
+
+class _SourceReader:
+    """Reads mount sources from a bundle, with the limits that apply to a disk."""
+
+    def __init__(
+        self, files: BundleFiles, directory: str, local: set[str], deployed: ProjectSpec
+    ) -> None:
+        self.sources = LocalMountSources(directory, self._read_source, local)
+        self._files = files
+        self._deployed_copies = {
+            copy.source: copy
+            for service in deployed.services
+            for copy in (*service.task.container.configs, *service.task.container.secrets)
+        }
+
+    def _read_source(self, source: str) -> MountSource:
+        path = posixpath.normpath(source)
+        if path in self._files.paths_by_directory:
+            return self._read_directory(path)
+        if path not in self._files.files and path not in self._files.omitted:
+            return MountSource(MountSourceKind.MISSING, None, "is not among the project's files")
+        if obstacle := self._find_obstacle(path):
+            return MountSource(MountSourceKind.FILE, None, obstacle)
+        return MountSource(MountSourceKind.FILE, {"": self._read_file(path)})
+
+    def _read_directory(self, directory: str) -> MountSource:
+        paths, kind = self._files.paths_by_directory[directory], MountSourceKind.DIRECTORY
+        if len(paths) > COPIED_DIRECTORY_FILES_MAX:
+            return MountSource(kind, None, f"has more than {COPIED_DIRECTORY_FILES_MAX} files")
+        files = {}
+        for path in paths:
+            name = posixpath.relpath(path, directory)
+            if obstacle := self._find_obstacle(path):
+                return MountSource(kind, None, f"contains {name}, which {obstacle}")
+            files[name] = self._read_file(path)
+        if sum(len(file.content) for file in files.values()) > COPIED_DIRECTORY_BYTES_MAX:
+            size_mb = COPIED_DIRECTORY_BYTES_MAX // 1_000_000
+            return MountSource(kind, None, f"is larger than {size_mb} MB")
+        is_empty = PLACEHOLDER_FILE_NAMES.issuperset(files)
+        return MountSource(MountSourceKind.EMPTY_DIRECTORY if is_empty else kind, files)
+
+    def _find_obstacle(self, path: str) -> str:
+        if path in self._files.omitted:
+            return self._files.omitted[path]
+        is_large = len(self._files.files[path].content) > CONFIG_OR_SECRET_BYTES_MAX
+        return f"is larger than {CONFIG_OR_SECRET_BYTES_MAX // 1000} kB" if is_large else ""
+
+    def _read_file(self, path: str) -> LocalFile:
+        file = self._files.files[path]
+        old = self._deployed_copies.get(self.sources.make_config_key(path))
+        if old is None or not (old.uid.isdecimal() and old.gid.isdecimal()):
+            old = FileMount("", "", "0", "0", 0o444)
+        return LocalFile(
+            file.content,
+            (old.mode if file.mode is None else file.mode) & 0o555,
+            int(old.uid) if file.uid is None else file.uid,
+            int(old.gid) if file.gid is None else file.gid,
+        )

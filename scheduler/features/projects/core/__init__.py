@@ -1,0 +1,1 @@
+"""Pure logic that only the RPCs and checks of projects need."""

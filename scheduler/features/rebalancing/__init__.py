@@ -1,0 +1,1 @@
+"""Moves tasks to balance or empty nodes, and recommends adding or removing nodes."""

@@ -1,0 +1,151 @@
+"""Drafts the writes by which users add, pause, trigger and remove syncs."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from dray import views
+from dray.errors import (
+    AlreadyExists,
+    FailedPrecondition,
+    NotFound,
+    PermissionDenied,
+    ResourceExhausted,
+)
+from dray.model import StoreRevision
+from dray.names import check_project_name
+from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import sync_key
+from dray.scheduler.store.core.records import SyncRecord
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Compare, CompareField, Delete, Put
+
+__all__ = [
+    "SYNCS_MAX",
+    "compare_unchanged",
+    "pause_sync",
+    "refuse_implicit_user_change",
+    "remove_sync",
+    "request_run",
+    "run_sync",
+    "set_sync",
+]
+
+SYNCS_MAX: Final = 100
+SYNCS_PER_USER_MAX: Final = 20  # except for admins
+
+
+def set_sync(
+    snapshot: Snapshot, sync: SyncRecord, call: WriteContext, *, may_replace: bool
+) -> Draft:
+    """Add a sync. One that replaces another keeps its pause, and what it deployed.
+
+    Raises:
+        DrayError: It is refused; the message says why.
+    """
+    project, user = sync.project, snapshot.users.get(sync.user)
+    if sync.user != call.user:
+        if call.user not in snapshot.users or not is_admin(snapshot.users[call.user]):
+            raise PermissionDenied("only an admin may add a sync for another user")
+        if user is None:
+            raise NotFound("there is no such user", hint="`dray user ls` lists them")
+    sync = replace(sync, user_created_unix_s=user.created_unix_s if user else 0.0)
+    authorize_sync(snapshot, sync)
+    old = snapshot.syncs.get(project)
+    if not may_replace and (old is not None or project in snapshot.projects):
+        raise AlreadyExists(
+            f"project {project} {'has a sync' if old else 'exists'} already",
+            hint="pass --replace to deploy this branch over it",
+        )
+    users = [other.user for other in snapshot.syncs.values() if other is not old]
+    if len(users) >= SYNCS_MAX or (
+        not is_admin(user) and users.count(sync.user) >= SYNCS_PER_USER_MAX
+    ):
+        raise ResourceExhausted(
+            f"a cluster has at most {SYNCS_MAX} syncs, and a user {SYNCS_PER_USER_MAX}",
+            hint="remove one with `dray sync rm`",
+        )
+    if old is not None:
+        sync = replace(
+            sync,
+            salt=old.salt,
+            is_paused=old.is_paused,
+            deployment=old.deployment,
+            rolled_back_commits=old.rolled_back_commits,
+        )
+    return _draft_write(snapshot, project, request_run(sync), call, views.SetSyncResponse())
+
+
+def refuse_implicit_user_change(snapshot: Snapshot, project: str, call: WriteContext) -> None:
+    """Refuse to give another user's sync the caller's rights, which every push would then have.
+
+    Raises:
+        FailedPrecondition: The project's sync deploys as another user.
+    """
+    old = snapshot.syncs.get(project)
+    if old is not None and old.user not in ("", call.user):
+        raise FailedPrecondition(
+            f"the sync of {project} deploys as {old.user}; nothing was changed",
+            hint=f"an admin keeps that with `--user {old.user}`; "
+            f"`--user {call.user}` gives your rights to everyone who can push",
+        )
+
+
+def pause_sync(snapshot: Snapshot, project: str, call: WriteContext, *, is_paused: bool) -> Draft:
+    """Pause a sync, which drops a requested `force`; or resume it with a run."""
+    sync = replace(_find_sync(snapshot, project), is_paused=is_paused)
+    sync = replace(sync, forced_run=0) if is_paused else request_run(sync)
+    return _draft_write(snapshot, project, sync, call, views.PauseSyncResponse())
+
+
+def run_sync(snapshot: Snapshot, project: str, call: WriteContext, *, force: bool) -> Draft:
+    """Request a run; it is stored, so it survives a leader change."""
+    sync = request_run(_find_sync(snapshot, project))
+    if sync.is_paused:
+        raise FailedPrecondition(
+            f"the sync of {project} is paused", hint=f"run `dray sync resume {project}`"
+        )
+    if force:
+        sync = replace(sync, forced_run=sync.requested_run)
+    return _draft_write(snapshot, project, sync, call, views.RunSyncResponse())
+
+
+def remove_sync(snapshot: Snapshot, project: str, call: WriteContext) -> Draft:
+    """Remove a sync, even an unreadable one, and leave its project as it is."""
+    if sync_key(check_project_name(project)) not in snapshot.damaged:
+        _find_sync(snapshot, project)
+    return _draft_write(snapshot, project, None, call, views.RemoveSyncResponse())
+
+
+def request_run(sync: SyncRecord) -> SyncRecord:
+    """Return a sync that the leader runs at once."""
+    return replace(sync, requested_run=sync.requested_run + 1)
+
+
+def compare_unchanged(snapshot: Snapshot, key: str) -> Compare:
+    """Return the condition that a key was not written since a snapshot."""
+    return Compare(
+        key, CompareField.MOD_REVISION, snapshot.mod_revisions.get(key, StoreRevision(0))
+    )
+
+
+def _find_sync(snapshot: Snapshot, project: str) -> SyncRecord:
+    sync = snapshot.syncs.get(check_project_name(project))
+    if sync is None:
+        raise NotFound(f"project {project} has no sync", hint="see `dray sync ls`")
+    return sync
+
+
+def _draft_write(
+    snapshot: Snapshot, project: str, sync: SyncRecord | None, call: WriteContext, reply: object
+) -> Draft:
+    key = sync_key(project)
+    check_revision(f"the sync of {project}", call.if_revision, snapshot.mod_revisions.get(key, 0))
+    syncs = {name: other for name, other in {**snapshot.syncs, project: sync}.items() if other}
+    operation = Delete(key) if sync is None else Put(key, encode(sync))
+    return Draft(
+        (compare_unchanged(snapshot, key),), (operation,), replace(snapshot, syncs=syncs), reply
+    )

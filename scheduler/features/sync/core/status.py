@@ -1,0 +1,144 @@
+"""Derives the state of a sync from the cluster's; it is never stored, so it cannot be stale."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from dray.errors import DrayError
+from dray.model import ServiceKey
+from dray.scheduler.commands.core.projects import has_failed_rollout_or_job
+from dray.scheduler.features.sync.core.drift import find_drift, find_rollbacks
+from dray.scheduler.features.sync.core.migrations import describe_migration_wait
+from dray.scheduler.features.sync.core.rights import authorize_sync
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.store.core.keys import KeyKind, parse_key, sync_key
+from dray.scheduler.store.core.records import SyncRecord
+from dray.views import Problem, RolloutState, Sync, SyncSpec, SyncState
+
+_LINES_MAX: Final = 20
+_TEXT_BYTES_MAX: Final = 1_000
+_LINES_BYTES_MAX: Final = 6_000  # so that the list of all syncs fits in one message
+
+ERROR_GRACE_S: Final = 300.0  # a git server or registry may be away for a moment
+STUCK_GRACE_S: Final = 600.0  # for pulls, migrations and slow updates
+_MESSAGE_BY_STATE: Final = {
+    SyncState.ERROR: "it fails",
+    SyncState.PENDING: "its newest commit is not deployed",
+    SyncState.PROGRESSING: "its deployment does not finish",
+    SyncState.FAILED: "its deployment has failed",
+}
+
+
+def describe_syncs(state: ClusterState, project: str = "") -> tuple[Sync, ...]:
+    """Return all syncs, or one project's, including those whose record is unreadable."""
+    records = state.snapshot.syncs
+    syncs = [_describe_sync(state, records[name]) for name in records if project in ("", name)]
+    damage = ("its record cannot be read; add it again with `dray sync add --replace`",)
+    syncs += (
+        Sync(key.parts[0], SyncSpec("", ""), SyncState.ERROR, problems=damage)
+        for key in map(parse_key, state.snapshot.damaged)
+        if key is not None and key.kind is KeyKind.SYNC and project in ("", key.parts[0])
+    )
+    return tuple(sorted(syncs, key=lambda sync: sync.project))
+
+
+def limit_text(text: str) -> str:
+    """Return text from a repository or its server as one short, printable line."""
+    line = "".join(c if c.isprintable() else " " for c in text[:_TEXT_BYTES_MAX])
+    return " ".join(line.split()).encode()[:_TEXT_BYTES_MAX].decode(errors="ignore")
+
+
+def limit_lines(lines: Sequence[str]) -> tuple[str, ...]:
+    """Return the first lines, and the number of the others."""
+    kept = [limit_text(line) for line in lines[: _LINES_MAX - 1]]
+    while len("".join(kept).encode()) > _LINES_BYTES_MAX:
+        kept.pop()
+    more = len(lines) - len(kept)
+    return (*kept, f"and {more} more") if more else tuple(kept)
+
+
+def _describe_sync(state: ClusterState, sync: SyncRecord) -> Sync:
+    snapshot, deployment = state.snapshot, sync.deployment
+    commit = deployment.commit if deployment else ""
+    errors = [sync.problem] if sync.problem else []
+    try:
+        authorize_sync(snapshot, sync)
+    except DrayError as error:
+        errors = [str(error)]
+    drift, rollbacks = find_drift(snapshot, sync), find_rollbacks(snapshot, sync)
+    is_behind = sync.head_commit != commit
+    if is_behind and sync.head_commit in sync.rolled_back_commits:
+        rollbacks.append(f"commit {sync.head_commit[:8]} was rolled back earlier")
+        is_behind = False
+    failures, waits = _check_services(state, sync)
+    held = describe_migration_wait(state, sync, sync.head_commit) if is_behind else ""
+    notes = [held] if held and sync.head_commit else []
+    conditions = (  # the first that holds
+        (SyncState.PAUSED, sync.is_paused),
+        (SyncState.UNKNOWN, state.leader_state is None),
+        (SyncState.PENDING, sync.finished_run < sync.requested_run),
+        (SyncState.ERROR, errors),
+        (SyncState.PENDING, is_behind),
+        (SyncState.ROLLED_BACK, rollbacks),
+        (SyncState.FAILED, failures),
+        (SyncState.PROGRESSING, waits),
+        (SyncState.DRIFTED, drift),
+    )
+    return Sync(
+        sync.project,
+        sync.spec,
+        next((name for name, holds in conditions if holds), SyncState.SYNCED),
+        sync.user,
+        commit,
+        sync.head_commit,
+        deployment.deployed_unix_s if deployment else 0.0,
+        limit_lines([*errors, *notes, *(rollbacks or [*failures, *waits])]),
+        limit_lines(drift),
+        deployment.warnings if deployment else (),
+        snapshot.mod_revisions.get(sync_key(sync.project), 0),
+    )
+
+
+def _check_services(state: ClusterState, sync: SyncRecord) -> tuple[list[str], list[str]]:
+    """Describe the services that have failed, and those that have yet to converge."""
+    failures, waits = [], []
+    for synced in sync.deployment.services if sync.deployment else ():
+        key = ServiceKey(sync.project, synced.name)
+        if (record := state.snapshot.services.get(key)) is None:
+            continue
+        service = state.service_view(record)
+        reason = f": {service.problems[0]}" if service.problems else ""
+        if service.failed or has_failed_rollout_or_job(state.snapshot, key):
+            failures.append(f"{synced.name} has failed{reason}")
+        elif service.blocked_reason:
+            failures.append(f"{synced.name} is blocked: {service.blocked_reason}")
+        elif any(
+            task.is_crash_looping and task.service_revision == record.revision
+            for task in state.tasks_of(key)
+        ):
+            failures.append(f"{synced.name} is in a crash loop{reason}")
+        elif not service.is_converged:
+            waits.append(f"{synced.name} has not converged{reason}")
+    return failures, waits
+
+
+def list_sync_symptoms(state: ClusterState) -> Iterator[Symptom]:
+    """Yield the syncs that fail or lag. A rollback is a problem of its service."""
+    in_canary = {
+        key.project
+        for key, rollout in state.snapshot.rollouts.items()
+        if rollout.state is RolloutState.RUNNING and rollout.canary is not None
+    }
+    for sync in describe_syncs(state):
+        if sync.state not in _MESSAGE_BY_STATE:
+            continue
+        if sync.state is SyncState.PROGRESSING and sync.project in in_canary:
+            continue  # it may pause for hours, or wait for its promotion
+        message = ": ".join((_MESSAGE_BY_STATE[sync.state], *sync.problems[:1]))
+        step = "dray sync ls"
+        problem = Problem("sync", f"sync {sync.project}", sync.project, "", "", message, step)
+        yield Symptom("sync", STUCK_GRACE_S, problem)  # this timer runs on while its state changes
+        if sync.state is SyncState.ERROR:
+            yield Symptom("sync", ERROR_GRACE_S, problem)

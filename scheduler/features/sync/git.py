@@ -1,0 +1,313 @@
+"""Fetches a branch with the `git` program, isolated from the manager and within limits.
+
+Git gets an empty environment and no configuration of the host. Nothing is checked out, so no hook,
+filter, submodule or symbolic link of a repository takes effect. All calls block.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import os
+import re
+import shlex
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import IO, Final
+
+from dray.addresses import is_ip
+from dray.errors import DrayError, FailedPrecondition, NotFound, ResourceExhausted, Unavailable
+from dray.scheduler.features.sync.core.remote import Remote, Transport, parse_remote
+from dray.scheduler.features.sync.core.rights import check_addresses
+from dray.scheduler.features.sync.core.tree import CommitFiles, select_files, split_blobs
+from dray.utils.priority import wrap_as_helper
+from dray.views import SyncCredentials, SyncSpec
+
+__all__ = ["GitLimits", "Repository", "check_programs", "open_repository"]
+
+_PACKAGE_BY_PROGRAM: Final = {"git": "git", "prlimit": "util-linux", "timeout": "coreutils"}
+_FETCHED_REF: Final = "refs/heads/fetched"
+_ANCESTORS_MAX: Final = 100
+_OUTPUT_BYTES_MAX: Final = 16_777_216
+_ERROR_BYTES_MAX: Final = 262_144
+_CANCEL_POLL_INTERVAL_S: Final = 0.1
+_SSH_PORT: Final = 22
+_SETTINGS: Final = {
+    "core.hooksPath": os.devnull,
+    "core.packedGitWindowSize": "16m",
+    "fetch.unpackLimit": "1",  # one pack file, which the limit on file size then bounds
+    "gc.auto": "0",
+    "http.followRedirects": "false",  # would pass the password on, and avoid `check_addresses`
+    "maintenance.auto": "false",
+    "pack.threads": "1",
+}
+_CA_HINT: Final = "if the server has a private CA, pass it with --git-ca"
+_HINT_BY_ERROR: Final = {
+    "server certificate verification failed": _CA_HINT,  # GnuTLS
+    "server verification failed": _CA_HINT,  # GnuTLS, newer curl
+    "SSL certificate": _CA_HINT,  # OpenSSL
+    "could not read Username": "the server wants another login: see --password-file",
+    "Host key verification failed": "the server's host key is not in --known-hosts",
+    "returned error: 30": "redirects are not followed: use the final URL, usually with .git",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class GitLimits:
+    """The limits of one git command; `pack_bytes_max` bounds a commit's compressed files."""
+
+    timeout_s: float = 20.0
+    fetch_timeout_s: float = 120.0
+    pack_bytes_max: int = 100_000_000
+    memory_bytes_max: int = 1_073_741_824
+    free_bytes_min: int = 500_000_000  # before a fetch: etcd may share the disk
+
+
+def check_programs(remote: Remote) -> None:
+    """Raise FailedPrecondition if a program that is needed for a remote is missing."""
+    ssh = {"ssh": "openssh-client"} if remote.transport is Transport.SSH else {}
+    for program, package in {**_PACKAGE_BY_PROGRAM, **ssh}.items():
+        if shutil.which(program) is None:
+            raise FailedPrecondition(
+                f"the program {program} is not installed on the leader",
+                hint=f"run `apt install {package}` on every manager",
+            )
+
+
+@contextlib.contextmanager
+def open_repository(
+    spec: SyncSpec,
+    credentials: SyncCredentials,
+    *,
+    allowed_hosts: Sequence[str] | None,
+    parent: Path,
+    limits: GitLimits,
+    cancelled: threading.Event,
+) -> Iterator[Repository]:
+    """Give access to a branch; whatever was fetched is deleted afterwards.
+
+    Args:
+        spec: The repository and the branch.
+        credentials: The only credentials that git gets.
+        allowed_hosts: The private servers that may be contacted; None: all.
+        parent: Where the temporary repository is created.
+        limits: The limits of each command.
+        cancelled: Kills the running command when it is set.
+    """
+    remote = parse_remote(spec.url)
+    check_programs(remote)
+    addresses = [] if allowed_hosts is None else _resolve_host(remote, allowed_hosts)
+    try:
+        with contextlib.ExitStack() as stack:
+            parent.mkdir(mode=0o700, exist_ok=True)
+            directory = stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
+            configure = _configure_ssh if remote.transport is Transport.SSH else _configure_http
+            settings = {**_SETTINGS, **configure(remote, credentials, addresses, stack)}
+            environment = _build_environment(remote, os.path.abspath(directory), settings)
+            secrets = (_encode_login(credentials), credentials.password)
+            yield Repository(spec, environment, secrets, limits, cancelled)
+    except OSError as error:
+        raise Unavailable(f"the leader cannot run git: {error.strerror}") from error
+
+
+class Repository:
+    """A temporary bare repository for one remote branch. Its methods raise DrayErrors."""
+
+    def __init__(
+        self,
+        spec: SyncSpec,
+        environment: Mapping[str, str],
+        secrets: Sequence[str],
+        limits: GitLimits,
+        cancelled: threading.Event,
+    ) -> None:
+        """Run git with `environment`, and remove `secrets` from its messages."""
+        self._spec = spec
+        self._ref = f"refs/heads/{spec.branch}"
+        self._environment = environment
+        self._secrets = secrets
+        self._limits = limits
+        self._cancelled = cancelled
+
+    def read_head(self) -> str:
+        """Return the branch's commit, without fetching it."""
+        listing = self._run("ls-remote", "--heads", "--", self._spec.url, self._ref)
+        pattern = rf"^([0-9a-f]{{40,64}})\t{re.escape(self._ref)}$"
+        match = re.search(pattern, listing.decode(errors="replace"), re.MULTILINE)
+        if match is None:
+            raise NotFound(f"the repository has no branch {self._spec.branch}")
+        return match[1]
+
+    def fetch_files(self, head: str) -> CommitFiles:
+        """Fetch the branch without history; its commit may be newer than `head` by now."""
+        self._fetch(head, depth=1)
+        commit = self._run("rev-parse", "--verify", f"{_FETCHED_REF}^{{commit}}").decode().strip()
+        entries, omitted = select_files(self._run("ls-tree", "-rlz", commit), self._spec)
+        blob_ids = "".join(f"{entry.blob_id}\n" for entry in entries).encode()
+        files, unusable = split_blobs(entries, self._run("cat-file", "--batch", stdin=blob_ids))
+        return CommitFiles(commit, files, omitted | unusable)
+
+    def is_fast_forward(self, old: str, new: str) -> bool:
+        """Return whether `old` is known to be a recent ancestor of `new`."""
+        try:
+            self._fetch(new, depth=_ANCESTORS_MAX)
+        except ResourceExhausted:
+            return False
+        return old.encode() in self._run("rev-list", new).split()
+
+    def _fetch(self, head: str, depth: int) -> None:
+        if shutil.disk_usage(self._environment["HOME"]).free < self._limits.free_bytes_min:
+            raise Unavailable("the leader's disk is too full to fetch the commit")
+        object_format = "sha1" if len(head) == 40 else "sha256"
+        self._run("init", "--quiet", "--bare", "--template=", f"--object-format={object_format}")
+        options = ("--quiet", "--no-tags", "--no-recurse-submodules", f"--depth={depth}")
+        try:
+            self._run("fetch", *options, "--", self._spec.url, f"+{self._ref}:{_FETCHED_REF}")
+        except DrayError:
+            packs = Path(self._environment["GIT_DIR"], "objects", "pack").glob("*")
+            if any(pack.stat().st_size >= self._limits.pack_bytes_max for pack in packs):
+                raise ResourceExhausted(
+                    f"the commit's files exceed {self._limits.pack_bytes_max:,} bytes",
+                    hint="keep the Compose files in a smaller repository or branch",
+                ) from None
+            raise
+
+    def _run(self, command: str, *arguments: str, stdin: bytes = b"") -> bytes:
+        limits, is_fetch = self._limits, command == "fetch"
+        timeout_s = limits.fetch_timeout_s if is_fetch else limits.timeout_s
+        bytes_max = limits.pack_bytes_max if is_fetch else _OUTPUT_BYTES_MAX
+        argv = (  # enforced by programs, so that the limits hold even if the scheduler is killed
+            *("timeout", "--signal=KILL", str(timeout_s)),
+            *("prlimit", f"--fsize={bytes_max}", f"--data={limits.memory_bytes_max}", "--core=0"),
+            *("git", command, *arguments),
+        )
+        with (
+            _open_memory_file(stdin) as source,
+            _open_memory_file() as output,
+            _open_memory_file() as errors,
+        ):
+            status = self._run_process_group(argv, source, output, errors)
+            output.seek(0)
+            errors.seek(0)
+            if not status:
+                return output.read()
+            message = errors.read(_ERROR_BYTES_MAX).decode(errors="replace")
+        if status == -signal.SIGKILL:
+            raise Unavailable(f"git {command} timed out after {timeout_s:g} s")
+        if status == -signal.SIGXFSZ:
+            raise ResourceExhausted(f"git {command} printed more than {bytes_max:,} bytes")
+        for secret in filter(None, self._secrets):
+            message = message.replace(secret, "***")
+        hint = next((hint for text, hint in _HINT_BY_ERROR.items() if text in message), "")
+        lines = message.partition("fatal: Could not read from remote")[0].strip().splitlines()
+        reason = " ".join(lines[-2:]) or f"exit status {status}"
+        raise Unavailable(f"git {command} failed: {reason}", hint=hint)
+
+    def _run_process_group(
+        self, argv: Sequence[str], source: IO[bytes], output: IO[bytes], errors: IO[bytes]
+    ) -> int:
+        with subprocess.Popen(
+            wrap_as_helper(argv),
+            stdin=source,
+            stdout=output,
+            stderr=errors,
+            env=self._environment,
+            cwd=self._environment["HOME"],
+            start_new_session=True,
+        ) as process:
+            while not self._cancelled.is_set():
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    return process.wait(_CANCEL_POLL_INTERVAL_S)
+            os.killpg(process.pid, signal.SIGKILL)
+        raise Unavailable("the sync was stopped")
+
+
+def _resolve_host(remote: Remote, allowed_hosts: Sequence[str]) -> list[str]:
+    """Return the checked addresses of a server; git must use these, as DNS may change."""
+    try:
+        results = socket.getaddrinfo(remote.host, remote.port, type=socket.SOCK_STREAM)
+    except (OSError, UnicodeError) as error:
+        raise Unavailable(f"cannot resolve {remote.host}: {error}") from error
+    addresses = [str(result[4][0]) for result in results]
+    check_addresses(remote.host, addresses, allowed_hosts)
+    return addresses
+
+
+def _build_environment(
+    remote: Remote, directory: str, settings: Mapping[str, str]
+) -> dict[str, str]:
+    environment = {
+        "PATH": os.pathsep.join(os.get_exec_path()),
+        "HOME": directory,
+        "GIT_DIR": os.path.join(directory, "repository"),
+        "GIT_ALLOW_PROTOCOL": remote.transport.value,
+        "GIT_CONFIG_NOSYSTEM": "1",
+        "GIT_TERMINAL_PROMPT": "0",
+        "GIT_CONFIG_COUNT": str(len(settings)),
+    }
+    for index, (key, value) in enumerate(settings.items()):
+        environment |= {f"GIT_CONFIG_KEY_{index}": key, f"GIT_CONFIG_VALUE_{index}": value}
+    return environment
+
+
+def _configure_http(
+    remote: Remote, credentials: SyncCredentials, addresses: list[str], stack: contextlib.ExitStack
+) -> dict[str, str]:
+    settings = {}
+    if credentials.password:
+        settings["http.extraHeader"] = f"Authorization: Basic {_encode_login(credentials)}"
+    if credentials.ca_certificates:
+        settings["http.sslCAInfo"] = _share_in_memory(credentials.ca_certificates, stack)
+    if addresses and not is_ip(remote.host):
+        listed = ",".join(f"[{address}]" if ":" in address else address for address in addresses)
+        settings["http.curloptResolve"] = f"{remote.host}:{remote.port}:{listed}"
+    return settings
+
+
+def _configure_ssh(
+    remote: Remote, credentials: SyncCredentials, addresses: list[str], stack: contextlib.ExitStack
+) -> dict[str, str]:
+    options = {
+        "BatchMode": "yes",
+        "CheckHostIP": "no",
+        "GlobalKnownHostsFile": os.devnull,
+        "IdentitiesOnly": "yes",
+        "IdentityAgent": "none",
+        # Not -i, which falls back to the manager's own keys if the file cannot be read.
+        "IdentityFile": _share_in_memory(credentials.ssh_key, stack),
+        "PreferredAuthentications": "publickey",
+        "StrictHostKeyChecking": "yes",
+        "UpdateHostKeys": "no",
+        "UserKnownHostsFile": _share_in_memory(credentials.known_hosts, stack),
+    }
+    if addresses:
+        alias = remote.host if remote.port == _SSH_PORT else f"[{remote.host}]:{remote.port}"
+        options |= {"HostName": addresses[0], "HostKeyAlias": alias}
+    flags = (f"-o{name}={value}" for name, value in options.items())
+    return {"core.sshCommand": shlex.join(("ssh", "-F", os.devnull, *flags))}
+
+
+def _encode_login(credentials: SyncCredentials) -> str:
+    login = f"{credentials.username or 'git'}:{credentials.password}"
+    return base64.b64encode(login.encode()).decode()
+
+
+def _open_memory_file(content: bytes = b"") -> IO[bytes]:
+    descriptor = os.memfd_create("dray-sync")
+    os.fchmod(descriptor, 0o600)
+    os.pwrite(descriptor, content, 0)
+    return open(descriptor, "w+b")
+
+
+def _share_in_memory(text: str, stack: contextlib.ExitStack) -> str:
+    """Return a path at which child processes can read a text that never reaches the disk."""
+    file = stack.enter_context(_open_memory_file(f"{text.strip()}\n".encode()))
+    # Not /dev/fd: ssh closes the descriptors that it inherits.
+    return f"{os.path.realpath('/proc/self')}/fd/{file.fileno()}"

@@ -1,0 +1,185 @@
+"""Handles the RPCs of syncs, and passes their commits to the ordinary write path."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from functools import partial
+from typing import Final
+
+from dray.access.identity import Identity, IdentityKind
+from dray.api.v1 import cluster_pb2
+from dray.convert import from_proto, refuse_unknown_fields, to_bytes
+from dray.deploy.images.prepull import PULL_FAILURE_HINT
+from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
+from dray.names import RequestId, check_project_name, id_bytes
+from dray.scheduler.commands.commit import WriteIntent
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.writer import WriteHandlers
+from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
+from dray.scheduler.features.projects.compose.deployer import ComposeDeployer
+from dray.scheduler.features.sync.core import changes
+from dray.scheduler.features.sync.core.migrations import MigrationRunning, describe_migration_wait
+from dray.scheduler.features.sync.core.release import Release, draft_release
+from dray.scheduler.features.sync.core.remote import check_sync, parse_remote
+from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
+from dray.scheduler.features.sync.core.status import describe_syncs
+from dray.scheduler.features.sync.core.tree import CommitFiles
+from dray.scheduler.features.sync.git import check_programs
+from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.store.core.records import SyncRecord
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import ListSyncsResponse, SyncCredentials, SyncSpec
+
+__all__ = ["SyncHandlers"]
+
+_CREDENTIALS_BYTES_MAX: Final = 65_536
+_SALT_BYTES: Final = 16
+_LOAD_RETRIES_MAX: Final = 60  # one push can start more syncs than the loader queues
+_LOAD_RETRY_INTERVAL_S: Final = 1.0
+
+
+class SyncHandlers:
+    """One scheduler's API for syncs."""
+
+    def __init__(
+        self,
+        environment: ApiEnvironment,
+        states: StateProvider,
+        writes: WriteHandlers,
+        deployer: ComposeDeployer,
+    ) -> None:
+        """Store the dependencies."""
+        self.environment = environment
+        self._states = states
+        self._writes = writes
+        self._deployer = deployer
+
+    async def set_sync(self, request: cluster_pb2.SetSyncRequest) -> HandlerResult:
+        """Add or replace a sync."""
+        project = check_project_name(request.project)
+        if request.credentials.ByteSize() > _CREDENTIALS_BYTES_MAX:
+            raise InvalidRequest(f"the credentials exceed {_CREDENTIALS_BYTES_MAX:,} bytes")
+        refuse_unknown_fields(request.spec, name="spec")
+        refuse_unknown_fields(request.credentials, name="credentials")
+        spec = from_proto(request.spec, SyncSpec, name="spec")
+        credentials = from_proto(request.credentials, SyncCredentials, name="credentials")
+        check_sync(spec, credentials)
+        await asyncio.to_thread(check_programs, parse_remote(spec.url))
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            if request.replace and not request.user:
+                changes.refuse_implicit_user_change(snapshot, project, call)
+            sync = SyncRecord(
+                project,
+                spec,
+                call.request_id,
+                request.user or call.user,
+                credentials=to_bytes(credentials),
+                salt=self.environment.random_bytes(_SALT_BYTES),
+            )
+            sealed = self.environment.sealer.seal_sync(sync)
+            return changes.set_sync(snapshot, sealed, call, may_replace=request.replace)
+
+        return await self._writes.commit_or_dry_run(request, draft)
+
+    async def list_syncs(self, request: cluster_pb2.ListSyncsRequest) -> HandlerResult:
+        """List syncs with their states."""
+        state = self._states.current()
+        syncs = await asyncio.to_thread(describe_syncs, state, request.project)
+        return HandlerResult(ListSyncsResponse(syncs=syncs), state)
+
+    async def pause_sync(self, request: cluster_pb2.PauseSyncRequest) -> HandlerResult:
+        """Pause or resume a sync."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return changes.pause_sync(snapshot, request.project, call, is_paused=request.is_paused)
+
+        return await self._writes.commit_or_dry_run(request, draft)
+
+    async def run_sync(self, request: cluster_pb2.RunSyncRequest) -> HandlerResult:
+        """Request a run of a sync."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return changes.run_sync(snapshot, request.project, call, force=request.force)
+
+        return await self._writes.commit_or_dry_run(request, draft)
+
+    async def remove_sync(self, request: cluster_pb2.RemoveSyncRequest) -> HandlerResult:
+        """Remove a sync."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return changes.remove_sync(snapshot, request.project, call)
+
+        return await self._writes.commit_or_dry_run(request, draft)
+
+    # --- for the leader's loop ---
+
+    async def check_migrations(self, sync: SyncRecord, commit: str) -> None:
+        """Raise `MigrationRunning` if a commit has to wait."""
+        await self._states.update_index()
+        self._refuse_during_migration(sync, commit)
+
+    async def load_commit(
+        self, sync: SyncRecord, credentials: SyncCredentials, tree: CommitFiles
+    ) -> LoadedBundle:
+        """Load the project of a commit, without any variable of the manager."""
+        spec = sync.spec
+        bundle = ComposeBundle(
+            tree.files,
+            spec.files,
+            sync.project,
+            env_files=spec.env_files,
+            profiles=spec.profiles,
+            allow_ignored=spec.allow_ignored,
+            omitted=tree.omitted,
+            age_key=credentials.age_key,
+        )
+        # Other users' syncs share that user's one worker, so that they cannot occupy all.
+        user = authorize_sync(self.environment.mirror.snapshot, sync)
+        queue = f"sync {sync.project}" if is_admin(user) else _format_caller(sync)
+        load = partial(self._deployer.load, bundle, queue, partial(self._authorize, sync))
+        for _ in range(_LOAD_RETRIES_MAX):
+            with contextlib.suppress(Unavailable):
+                return await load()
+            await self.environment.clock.sleep(_LOAD_RETRY_INTERVAL_S)
+        return await load()
+
+    async def apply_commit(
+        self, release: Release, credentials: SyncCredentials, loaded: LoadedBundle
+    ) -> None:
+        """Apply a loaded commit in the name of the sync's user."""
+        request_id = RequestId(self.environment.ids.new())
+        request = cluster_pb2.ApplyProjectRequest()
+        request.header.caller = _format_caller(release.sync)
+        request.write.request_id = id_bytes(request_id)
+        intent = WriteIntent.from_request(request_id, request)
+        for registry, login in credentials.registry_logins:
+            request.registry_credentials.add(registry=registry, auth=login.encode())
+
+        def check_after_pull(project: str) -> None:
+            self._authorize(release.sync, project)
+            self._refuse_during_migration(release.sync, release.deployment.commit)
+
+        draft = partial(draft_release, release)
+        try:
+            await self._deployer.apply(loaded, request, intent, check_after_pull, draft)
+        except FailedPrecondition as error:
+            if error.hint == PULL_FAILURE_HINT:
+                error.hint = (
+                    "push the image or correct its name; for a new login, add the sync again "
+                    "with --replace and --registry-auth"
+                )
+            raise
+
+    def _refuse_during_migration(self, sync: SyncRecord, commit: str) -> None:
+        if reason := describe_migration_wait(self._states.current(), sync, commit):
+            raise MigrationRunning(reason)
+
+    def _authorize(self, sync: SyncRecord, project: str) -> None:
+        assert project == sync.project
+        authorize_sync(self.environment.mirror.snapshot, sync)
+
+
+def _format_caller(sync: SyncRecord) -> str:
+    return Identity(IdentityKind.USER, sync.user).uri() if sync.user else ""

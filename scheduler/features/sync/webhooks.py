@@ -1,0 +1,154 @@
+"""Receives push webhooks of GitHub, GitLab and Gitea, on any scheduler.
+
+A webhook only makes the leader poll now. Its payload is never parsed, so a replayed or forged one
+cannot choose what is deployed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hmac
+from collections.abc import AsyncIterator
+from http import HTTPStatus
+from typing import Final
+
+import h11
+
+from dray.addresses import HostPort
+from dray.errors import DrayError, Unavailable
+from dray.scheduler.features.sync.core.changes import request_run
+from dray.scheduler.features.sync.storage import read_credentials, update_sync
+from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.store.core.records import SyncRecord
+
+__all__ = ["WebhookServer"]
+
+_PATH_PREFIX: Final = b"/sync/"
+_BODY_BYTES_MAX: Final = 26_214_400  # hashed as it arrives, never kept
+_READ_BYTES: Final = 65_536
+_CONNECTIONS_MAX: Final = 64
+_REQUEST_TIMEOUT_S: Final = 10.0
+_WRITE_INTERVAL_S: Final = 1.0  # a flood of webhooks costs one write per sync in this time
+
+
+class WebhookServer:
+    """Serves `POST /sync/PROJECT`."""
+
+    def __init__(self, environment: ApiEnvironment) -> None:
+        """Prepare a server; nothing is opened yet."""
+        self._environment = environment
+        self._connections: set[asyncio.Task[None]] = set()
+        self._triggered: dict[str, SyncRecord] = {}
+        self._has_triggers = asyncio.Event()
+
+    async def run(self, address: HostPort) -> None:
+        """Serve until cancelled.
+
+        Raises:
+            Unavailable: The address cannot be used; the scheduler retries, and keeps running.
+        """
+        try:
+            server = await asyncio.start_server(self._accept, address.host, address.port)
+        except OSError as error:
+            raise Unavailable(
+                f"cannot listen on {address} for webhooks: {error.strerror}"
+            ) from error
+        try:
+            while True:
+                await self._has_triggers.wait()
+                await self._store_triggers()
+                await self._environment.clock.sleep(_WRITE_INTERVAL_S)
+        finally:
+            server.close()
+            for task in self._connections:
+                task.cancel()
+            await asyncio.gather(*self._connections, return_exceptions=True)
+
+    async def _store_triggers(self) -> None:
+        self._has_triggers.clear()
+        triggered, self._triggered = self._triggered, {}
+        for project, sync in triggered.items():
+            try:
+                await update_sync(self._environment, sync, request_run)
+            except DrayError as error:
+                self._environment.log.warning(
+                    "webhook not stored", project=project, error=str(error)
+                )
+                if error.retryable:
+                    self._triggered.setdefault(project, sync)
+                    self._has_triggers.set()
+
+    def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if len(self._connections) >= _CONNECTIONS_MAX:
+            writer.close()
+            return
+        task = asyncio.create_task(self._respond(reader, writer), name="webhook")
+        self._connections.add(task)
+        task.add_done_callback(self._connections.discard)
+        task.add_done_callback(lambda _: writer.close())
+
+    async def _respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection = h11.Connection(h11.SERVER)
+        try:
+            async with asyncio.timeout(_REQUEST_TIMEOUT_S):
+                status = await self._handle_request(connection, reader)
+        except h11.RemoteProtocolError as error:
+            status = HTTPStatus(error.error_status_hint)
+        except DrayError:
+            status = HTTPStatus.SERVICE_UNAVAILABLE
+        except OSError:  # includes the timeout
+            return
+        headers = [("Content-Length", "0"), ("Connection", "close")]
+        response = h11.Response(status_code=status, reason=status.phrase, headers=headers)
+        with contextlib.suppress(h11.LocalProtocolError):  # the client has closed the connection
+            writer.write(connection.send(response))
+
+    async def _handle_request(
+        self, connection: h11.Connection, reader: asyncio.StreamReader
+    ) -> HTTPStatus:
+        request = await _read_event(connection, reader)
+        if not isinstance(request, h11.Request) or not request.target.startswith(_PATH_PREFIX):
+            return HTTPStatus.NOT_FOUND
+        if request.method != b"POST":
+            return HTTPStatus.METHOD_NOT_ALLOWED
+        environment = self._environment
+        project = request.target.removeprefix(_PATH_PREFIX).decode(errors="replace")
+        sync = environment.mirror.snapshot.syncs.get(project)
+        secret = read_credentials(environment.sealer, sync).webhook_secret.encode() if sync else b""
+        signature = hmac.new(secret, digestmod="sha256")
+        async for chunk in _read_body(connection, reader):
+            signature.update(chunk)
+        expected = {
+            b"x-hub-signature-256": f"sha256={signature.hexdigest()}".encode(),
+            b"x-gitea-signature": signature.hexdigest().encode(),
+            b"x-gitlab-token": secret,
+        }
+        is_authentic = any(
+            name in expected and hmac.compare_digest(value, expected[name])
+            for name, value in request.headers
+        )
+        if sync is None or not secret or not is_authentic:
+            return HTTPStatus.FORBIDDEN  # the same for all three, which hides the projects' names
+        if not sync.is_paused:
+            self._triggered[project] = sync
+            self._has_triggers.set()
+        return HTTPStatus.ACCEPTED
+
+
+async def _read_event(connection: h11.Connection, reader: asyncio.StreamReader) -> object:
+    while (event := connection.next_event()) is h11.NEED_DATA:
+        connection.receive_data(await reader.read(_READ_BYTES))
+    return event
+
+
+async def _read_body(
+    connection: h11.Connection, reader: asyncio.StreamReader
+) -> AsyncIterator[bytes]:
+    size_bytes = 0
+    while isinstance(event := await _read_event(connection, reader), h11.Data):
+        size_bytes += len(event.data)
+        if size_bytes > _BODY_BYTES_MAX:
+            raise h11.RemoteProtocolError("too large", HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
+        yield event.data
+        await asyncio.sleep(0)  # thousands of tiny chunks must not hold the event loop

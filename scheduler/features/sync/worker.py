@@ -1,0 +1,221 @@
+"""Runs one sync on the leader: polls its branch, and loads and applies new commits."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Executor
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from dray.errors import DrayError
+from dray.scheduler.features.sync.core.drift import record_rollback
+from dray.scheduler.features.sync.core.migrations import MigrationRunning
+from dray.scheduler.features.sync.core.release import (
+    Release,
+    accept_unchanged,
+    check_project_size,
+    compute_digest,
+    finish_run,
+    is_forced,
+    list_input_files,
+    needs_fetch,
+    refuse_deleted_files,
+)
+from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
+from dray.scheduler.features.sync.core.status import limit_lines, limit_text
+from dray.scheduler.features.sync.core.tree import find_project_directory
+from dray.scheduler.features.sync.git import GitLimits, Repository, open_repository
+from dray.scheduler.features.sync.handlers import SyncHandlers
+from dray.scheduler.features.sync.storage import read_credentials, update_sync
+from dray.scheduler.store.core.records import SyncDeployment, SyncRecord
+from dray.scheduler.store.interface import Compare
+
+__all__ = ["SyncContext", "SyncWorker"]
+
+_T = TypeVar("_T")
+_RETRY_INTERVAL_S: Final = 5.0  # doubles with each failure
+_POLL_BACKOFF_S_MAX: Final = 60.0
+_COMMIT_BACKOFF_S_MAX: Final = 300.0
+_STOP_TIMEOUT_S: Final = 0.5  # git is killed sooner; a DNS lookup is left to time out
+
+
+@dataclass(frozen=True, slots=True)
+class SyncContext:
+    """What all syncs of one leader term share.
+
+    Attributes:
+        api: Loads and applies commits.
+        fence: Holds while this scheduler leads.
+        directory: Holds the temporary repositories, and nothing else.
+        allowed_hosts: The private servers that non-admins may fetch from.
+        limits: The limits of git.
+        run_gap_s: The least time between two runs of a sync.
+    """
+
+    api: SyncHandlers
+    fence: Compare
+    directory: Path
+    allowed_hosts: Sequence[str] = ()
+    limits: GitLimits = field(default_factory=GitLimits)
+    run_gap_s: float = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class _RefusedCommit:
+    """A commit that was not applied. It is retried: the cause may be a quota, registry or job."""
+
+    commit: str
+    problem: str
+    backoff_s: float
+    retry_at_s: float
+
+
+class SyncWorker:
+    """Runs one sync. Only its back-off is in memory, so any leader can take over."""
+
+    def __init__(self, context: SyncContext, project: str, executor: Executor) -> None:
+        """Run git in `executor`, which must have a thread to spare for each sync."""
+        self.wake = asyncio.Event()
+        self._context = context
+        self._environment = context.api.environment
+        self._project = project
+        self._executor = executor
+        self._refused: _RefusedCommit | None = None
+
+    async def run(self) -> None:
+        """Run at each interval and request, until cancelled or the sync is removed."""
+        environment, backoff_s = self._environment, 0.0
+        while (sync := environment.mirror.snapshot.syncs.get(self._project)) is not None:
+            self.wake.clear()
+            try:
+                await self._poll(sync)
+                backoff_s = 0.0
+            except Exception as error:  # noqa: BLE001 - even a bug must not stop the other syncs
+                backoff_s = min(2 * backoff_s or _RETRY_INTERVAL_S, _POLL_BACKOFF_S_MAX)
+                with contextlib.suppress(DrayError):  # the next run stores it
+                    await self._finish(sync, sync.head_commit, self._describe_error(error))
+            delay_s = backoff_s or sync.spec.interval_s
+            if self._refused is not None and not backoff_s:
+                delay_s = min(delay_s, self._refused.retry_at_s - environment.clock.monotonic_s())
+            await environment.clock.sleep(self._context.run_gap_s)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self.wake.wait(), delay_s - self._context.run_gap_s)
+
+    async def _poll(self, sync: SyncRecord) -> None:
+        clock = self._environment.clock
+        sync = await self._store_rollback(sync)
+        head = await self._call_git(sync, Repository.read_head)
+        refused, self._refused = self._refused, None
+        if not needs_fetch(sync, head):
+            await self._finish(sync, head)
+            return
+        if head != sync.head_commit:  # pulling its images can take minutes
+            await self._update(sync, lambda current: replace(current, head_commit=head, problem=""))
+        if refused and (refused.commit != head or sync.requested_run > sync.finished_run):
+            refused = None
+        if refused is None or clock.monotonic_s() >= refused.retry_at_s:
+            try:
+                await self._deploy(sync, head)
+                return
+            except MigrationRunning:
+                refused = _RefusedCommit(head, "", 0.0, clock.monotonic_s() + _RETRY_INTERVAL_S)
+            except DrayError as error:
+                backoff_s = max(2 * refused.backoff_s if refused else 0.0, _RETRY_INTERVAL_S)
+                backoff_s = min(backoff_s, _COMMIT_BACKOFF_S_MAX)
+                problem = limit_text(f"commit {head[:8]}: {error}")
+                refused = _RefusedCommit(head, problem, backoff_s, clock.monotonic_s() + backoff_s)
+        self._refused = refused
+        await self._finish(sync, head, refused.problem)
+
+    async def _store_rollback(self, sync: SyncRecord) -> SyncRecord:
+        noted = await asyncio.to_thread(record_rollback, self._environment.mirror.snapshot, sync)
+        if noted != sync:
+            await self._update(
+                sync, partial(replace, rolled_back_commits=noted.rolled_back_commits)
+            )
+        return noted
+
+    async def _deploy(self, sync: SyncRecord, head: str) -> None:
+        api, old = self._context.api, sync.deployment
+        await api.check_migrations(sync, head)
+        tree = await self._call_git(sync, lambda repository: repository.fetch_files(head))
+        if not needs_fetch(sync, tree.commit):  # the branch has moved since the poll
+            await self._finish(sync, tree.commit)
+            return
+        refuse_deleted_files(sync, tree)
+        credentials = read_credentials(self._environment.sealer, sync)
+        loaded = await api.load_commit(sync, credentials, tree)
+        check_project_size(loaded.project)
+        source = replace(
+            loaded.source, directory=find_project_directory(sync.spec), git_url=sync.spec.url
+        )
+        new = SyncDeployment(
+            tree.commit,
+            await asyncio.to_thread(compute_digest, sync, credentials, loaded.project, source),
+            warnings=limit_lines(loaded.warnings),
+            request_id=sync.request_id,
+            files=list_input_files(source, tree),
+        )
+        release = Release(sync, new, is_fast_forward=False, fence=self._context.fence)
+        if old is not None and not is_forced(sync):
+            if old.digest == new.digest:
+                await self._update(sync, lambda current: accept_unchanged(current, release))
+                return
+            names = {service.name for service in loaded.project.services}
+            if sync.spec.remove_orphans and any(
+                service.name not in names for service in old.services
+            ):
+                check = partial(Repository.is_fast_forward, old=old.commit, new=new.commit)
+                release = replace(release, is_fast_forward=await self._call_git(sync, check))
+        await api.apply_commit(release, credentials, replace(loaded, source=source))
+        self._environment.log.info(
+            "sync applied", project=sync.project, user=sync.user, commit=new.commit
+        )
+
+    async def _call_git(self, sync: SyncRecord, action: Callable[[Repository], _T]) -> _T:
+        context, cancelled = self._context, threading.Event()
+        user = authorize_sync(self._environment.mirror.snapshot, sync)
+        credentials = read_credentials(self._environment.sealer, sync)
+
+        def call() -> _T:
+            with open_repository(
+                sync.spec,
+                credentials,
+                allowed_hosts=None if is_admin(user) else context.allowed_hosts,
+                parent=context.directory,
+                limits=context.limits,
+                cancelled=cancelled,
+            ) as repository:
+                return action(repository)
+
+        future = asyncio.get_running_loop().run_in_executor(self._executor, call)
+        try:
+            await asyncio.wait({future})
+        except asyncio.CancelledError:
+            cancelled.set()
+            with contextlib.suppress(DrayError, TimeoutError):
+                await asyncio.wait_for(future, _STOP_TIMEOUT_S)
+            raise
+        return future.result()
+
+    async def _finish(self, sync: SyncRecord, head: str, problem: str = "") -> None:
+        if problem and problem != sync.problem:
+            self._environment.log.warning(
+                "sync failed", project=sync.project, user=sync.user, error=problem
+            )
+        if finish_run(sync, sync, head, problem) != sync:  # an idle poll does not reach the store
+            await self._update(sync, lambda current: finish_run(current, sync, head, problem))
+
+    async def _update(self, sync: SyncRecord, change: Callable[[SyncRecord], SyncRecord]) -> None:
+        await update_sync(self._environment, sync, change, self._context.fence)
+
+    def _describe_error(self, error: Exception) -> str:
+        if isinstance(error, DrayError):
+            return limit_text(str(error))
+        self._environment.log.error("sync crashed", project=self._project, exc_info=error)
+        return "an internal error occurred; see the leader's log"

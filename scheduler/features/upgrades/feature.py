@@ -1,0 +1,229 @@
+"""Serves the RPCs for upgrades, and copies the bundles of the latest one to this scheduler."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from dataclasses import replace
+from typing import Any, Final
+
+import grpc
+
+from dray.addresses import parse_host_port
+from dray.api.v1 import cluster_pb2, types_pb2
+from dray.cluster.upgrades import PROBLEM_CHARS_MAX
+from dray.convert import from_proto, to_proto
+from dray.errors import DrayError, FailedPrecondition, NotFound, NotLeader
+from dray.model import StoreRevision
+from dray.scheduler.api.calls import RpcMiddleware, UnaryRpc, abort_call, error_from_leader
+from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.commands.writer import WriteHandlers
+from dray.scheduler.features.containers.relayed import drain_requests, read_opening_message
+from dray.scheduler.features.upgrades.bundles import BundleStore
+from dray.scheduler.features.upgrades.core.start import UpgradeRequest, check_bundle, start_upgrade
+from dray.scheduler.features.upgrades.loop import UpgradeLoop
+from dray.scheduler.state.environment import (
+    ApiEnvironment,
+    HandlerResult,
+    StateProvider,
+    response_header,
+)
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.keys import UPGRADE_KEY
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Compare, CompareField, Put
+from dray.views import (
+    GetUpgradeResponse,
+    NodeUpgrade,
+    NodeUpgradeState,
+    StartUpgradeResponse,
+    UpgradeBundle,
+)
+
+__all__ = ["UpgradeService"]
+
+COPY_TIMEOUT_S: Final = 1_800.0
+COPY_RETRY_INTERVAL_S: Final = 10.0
+PRUNE_INTERVAL_S: Final = 3_600.0
+_DOWNLOAD_METHOD: Final = "/dray.api.v1.ClusterService/DownloadBundle"
+
+
+class UpgradeService:
+    """The upgrades of one scheduler.
+
+    Attributes:
+        unary_rpcs: Its unary calls.
+        stream_handlers: Its streaming calls, by name.
+    """
+
+    def __init__(
+        self,
+        environment: ApiEnvironment,
+        states: StateProvider,
+        middleware: RpcMiddleware,
+        writes: WriteHandlers,
+    ) -> None:
+        """Build the handlers."""
+        self._environment = environment
+        self._states = states
+        self._middleware = middleware
+        self._writes = writes
+        self._loop: UpgradeLoop | None = None
+        directory = environment.scratch_directory
+        self._store = None if directory is None else BundleStore(directory / "bundles")
+        self.unary_rpcs = (
+            UnaryRpc("StartUpgrade", self._start, needs_leader=True, forward_timeout_s=15.0),
+            UnaryRpc("GetUpgrade", self._get, needs_leader=True),
+        )
+        self.stream_handlers: dict[str, Callable[..., Any]] = {
+            "UploadBundle": self._upload,
+            "DownloadBundle": self._download,
+        }
+
+    async def lead(self, loop: UpgradeLoop) -> None:
+        """Run the loop of a leader term until cancelled."""
+        self._loop = loop
+        try:
+            await loop.run()
+        finally:
+            self._loop = None
+
+    async def sync_bundles(self) -> None:
+        """Copy the latest upgrade's bundles from other schedulers and prune the rest, forever."""
+        environment, before = self._environment, set[str]()
+        due_s = 0.0
+        while True:
+            seen = environment.mirror.revision
+            with contextlib.suppress(DrayError):  # the mirror is resyncing
+                snapshot = environment.mirror.snapshot
+                wanted = {bundle.sha256: bundle for bundle in _list_bundles(snapshot)}
+                if wanted.keys() != before or environment.clock.monotonic_s() >= due_s:
+                    unused, before = before - wanted.keys(), set(wanted)
+                    now_unix_s = environment.clock.unix_s()
+                    await asyncio.to_thread(self._bundles.prune, before, unused, now_unix_s)
+                    copied = [await self._copy(bundle, snapshot) for bundle in wanted.values()]
+                    delay_s = PRUNE_INTERVAL_S if all(copied) else COPY_RETRY_INTERVAL_S
+                    due_s = environment.clock.monotonic_s() + delay_s
+            await environment.mirror.sleep_until_next_poll(seen, environment.clock, 1.0, 60.0)
+
+    async def _copy(self, bundle: UpgradeBundle, snapshot: Snapshot) -> bool:
+        """Copy a bundle from any scheduler unless it is here; return whether it is here now."""
+        if await self._bundles.has(bundle.sha256):
+            return True
+        for key, scheduler in snapshot.schedulers.items():
+            if key != self._environment.scheduler_id:
+                with contextlib.suppress(DrayError):  # nodes ask all schedulers, and report errors
+                    async with contextlib.aclosing(
+                        self._fetch(scheduler.address, bundle)
+                    ) as chunks:
+                        await self._bundles.store(bundle, chunks)
+                    return True
+        return False
+
+    async def _fetch(self, address: str, bundle: UpgradeBundle) -> AsyncGenerator[bytes, None]:
+        download: Any = self._middleware.get_channel(parse_host_port(address)).unary_stream(
+            _DOWNLOAD_METHOD,
+            request_serializer=cluster_pb2.DownloadBundleRequest.SerializeToString,
+            response_deserializer=cluster_pb2.DownloadBundleResponse.FromString,
+        )
+        request = cluster_pb2.DownloadBundleRequest(sha256=bundle.sha256)
+        call = download(request, timeout=COPY_TIMEOUT_S)
+        try:
+            async for reply in call:
+                yield reply.archive
+        except grpc.aio.AioRpcError as failure:
+            raise error_from_leader(failure) from failure
+        finally:
+            call.cancel()
+
+    @property
+    def _bundles(self) -> BundleStore:
+        if self._store is None:
+            raise FailedPrecondition("this scheduler has no directory for bundles")
+        return self._store
+
+    @property
+    def _leading(self) -> UpgradeLoop:
+        if self._loop is None:
+            raise NotLeader("the leader has just changed", hint="try again in a moment")
+        return self._loop
+
+    async def _upload(self, requests: AsyncIterator[Any], context: Any) -> Any:
+        try:
+            first = await read_opening_message(requests, "open")
+            with self._middleware.authorize_and_log("UploadBundle", first.open, context) as line:
+                bundle = from_proto(first.open.bundle, UpgradeBundle, name="bundle")
+                check_bundle(bundle)
+                line.add(sha256=bundle.sha256)
+                async with contextlib.aclosing(_read_chunks(requests)) as chunks:
+                    await self._bundles.store(bundle, chunks)
+                snapshot = self._environment.mirror.snapshot
+        except DrayError as error:
+            await drain_requests(requests, context)
+            await abort_call(context, error)
+        header = response_header(self._environment, snapshot, is_observed=False)
+        return cluster_pb2.UploadBundleResponse(header=to_proto(header, types_pb2.ResponseHeader))
+
+    async def _download(self, request: Any, context: Any) -> AsyncIterator[Any]:
+        try:
+            with self._middleware.authorize_and_log("DownloadBundle", request, context):
+                bundles = _list_bundles(self._environment.mirror.snapshot)
+                if all(bundle.sha256 != request.sha256 for bundle in bundles):
+                    raise NotFound("the latest upgrade has no such bundle")
+                async with contextlib.aclosing(self._bundles.read(request.sha256)) as chunks:
+                    async for chunk in chunks:
+                        yield cluster_pb2.DownloadBundleResponse(archive=chunk)
+        except DrayError as error:
+            await abort_call(context, error)
+
+    async def _start(self, request: cluster_pb2.StartUpgradeRequest) -> HandlerResult:
+        bundles = tuple(from_proto(item, UpgradeBundle, name="bundles") for item in request.bundles)
+        facts = await self._leading.collect_facts(self._environment.mirror.snapshot, with_etcd=True)
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            revision = snapshot.mod_revisions.get(UPGRADE_KEY, StoreRevision(0))
+            check_revision("the upgrade", call.if_revision, revision)
+            asked = UpgradeRequest(
+                *(call.request_id, request.version, bundles, request.rollback, request.timeout_s),
+                *(call.user, call.now_unix_s),
+            )
+            upgrade = start_upgrade(snapshot.upgrade, asked, facts)
+            return Draft(
+                (Compare(UPGRADE_KEY, CompareField.MOD_REVISION, revision),),
+                () if upgrade == snapshot.upgrade else (Put(UPGRADE_KEY, encode(upgrade)),),
+                replace(snapshot, upgrade=upgrade),
+                StartUpgradeResponse(upgrade=upgrade),
+            )
+
+        result = await self._writes.commit_or_dry_run(request, draft)
+        if facts.is_etcd_managed or request.rollback:
+            return result
+        return replace(result, warnings=("the external etcd is neither backed up nor upgraded",))
+
+    async def _get(self, _: cluster_pb2.GetUpgradeRequest) -> HandlerResult:
+        state = self._states.current()
+        upgrade = state.snapshot.upgrade
+        nodes = []
+        for node in (await self._leading.collect_facts(state.snapshot, with_etcd=False)).nodes:
+            judged = node.judge(upgrade)
+            problem = (
+                node.report.problem if node.report and judged is NodeUpgradeState.FAILED else ""
+            )
+            nodes.append(
+                NodeUpgrade(
+                    *(node.name, judged, node.version, node.architecture, node.address),
+                    *(node.is_manager, node.is_leader, problem[:PROBLEM_CHARS_MAX]),
+                )
+            )
+        return HandlerResult(GetUpgradeResponse(upgrade=upgrade, nodes=tuple(nodes)), state)
+
+
+async def _read_chunks(requests: AsyncIterator[Any]) -> AsyncGenerator[bytes, None]:
+    async for request in requests:
+        yield request.archive
+
+
+def _list_bundles(snapshot: Snapshot) -> tuple[UpgradeBundle, ...]:
+    upgrade = snapshot.upgrade
+    return () if upgrade is None else (*upgrade.bundles, *upgrade.previous_bundles)

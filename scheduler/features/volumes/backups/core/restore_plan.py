@@ -1,0 +1,217 @@
+"""Decides whether and on which node a volume is restored, and builds its new pin."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from typing import Final
+
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
+from dray.model import (
+    Availability,
+    MountKind,
+    NodeCondition,
+    NodeRecord,
+    ServiceKey,
+    VolumeSpec,
+    is_everywhere,
+)
+from dray.names import NodeId
+from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume, require_pin
+from dray.scheduler.features.volumes.core.moves import check_placement, volume_in_use_error
+from dray.scheduler.features.volumes.core.releases import pin_new_lineage
+from dray.scheduler.planning.reconcile.data.copies import (
+    NodeObservations,
+    is_node_lost,
+    pin_volume_to_node,
+    stale_copy_on,
+)
+from dray.scheduler.planning.reconcile.data.users import (
+    find_owner_slots,
+    list_services,
+    list_tasks,
+    strip_slot_suffix,
+)
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.templates.swarm import could_expand_to
+from dray.views import VolumeTarget
+
+__all__ = ["build_restored_pin", "choose_restore_node", "describe_destination", "refuse_if_in_use"]
+
+_VOLUME_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{1,254}")
+
+
+def describe_destination(
+    snapshot: Snapshot, volume: PolicyVolume, *, may_be_undeclared: bool
+) -> VolumeTarget:
+    """Return what a node needs to replace or create a volume.
+
+    Raises:
+        DrayError: It is nothing that a restore may write.
+    """
+    project, name = volume.key.project, volume.name_on_node
+    refuse_if_unreadable(snapshot, project=project)
+    if volume.pin is not None:
+        require_pin(volume)
+    if name.startswith("/"):
+        if is_everywhere(name) or not _is_written_by_project(snapshot, project, name):
+            raise NotFound(f"no service of {project} writes to a bind mount of {name[:200]}")
+        return VolumeTarget("", name, project)
+    record = snapshot.projects.get(project)
+    declared = record.spec.volumes if record else ()
+    spec = next((spec for spec in declared if could_expand_to(spec.name, name)), None)
+    if spec is not None and spec.external:
+        raise FailedPrecondition(
+            f"{volume.display_name} is external", hint="restore it in the project that owns it"
+        )
+    if spec is None and not may_be_undeclared:
+        raise PermissionDenied(
+            "a tenant can only restore into a volume that its project declares",
+            hint="add it to the Compose file, and run `dray up`",
+        )
+    if not _VOLUME_NAME.fullmatch(name):
+        raise InvalidRequest(f"{volume.label[:100]!r} is not a valid name of a volume")
+    made = replace(spec, name=name) if spec else VolumeSpec(volume.label, name)
+    return VolumeTarget("", name, project, made=made)
+
+
+def _is_written_by_project(snapshot: Snapshot, project: str, path: str) -> bool:
+    return ".." not in path.split("/") and any(
+        mount.kind is MountKind.BIND and not mount.read_only and could_expand_to(mount.source, path)
+        for key, record in snapshot.services.items()
+        if key.project == project
+        for mount in record.spec.task.container.mounts
+    )
+
+
+def refuse_if_in_use(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey) -> None:
+    """Raise `FailedPrecondition` if a task on a node that is not lost may write to a volume."""
+    for node_id, task in list_tasks(snapshot, key):
+        if not is_node_lost(snapshot, nodes, node_id):
+            raise volume_in_use_error(task.slot.service_key)
+
+
+def _list_sibling_directories(snapshot: Snapshot, key: VolumeKey) -> list[VolumePin]:
+    """Return the pins of the same path for other replicas, which each have it on their node."""
+    return [
+        pin
+        for other, pin in snapshot.volume_pins.items()
+        if other != key
+        and other.project == key.project
+        and strip_slot_suffix(other.volume) == strip_slot_suffix(key.volume)
+    ]
+
+
+def choose_restore_node(
+    snapshot: Snapshot, nodes: NodeObservations, volume: PolicyVolume, requested: str
+) -> NodeRecord:
+    """Return the requested node; else the volume's own, that of its services' other data, or any.
+
+    Volumes that belong together get the same result, whichever is restored first.
+
+    Raises:
+        DrayError: The volume's services could not run there, or on any node.
+    """
+    services, keys = _find_related(snapshot, volume.key)
+    occupied = {
+        pin.node_id for pin in _list_sibling_directories(snapshot, volume.key) if not pin.is_removed
+    }
+    if requested:
+        node = find_node(snapshot, requested)
+        if node.node_id in occupied:
+            raise FailedPrecondition(
+                f"{volume.name_on_node} on {node.name} has the data of another replica",
+                hint="choose another node",
+            )
+        check_placement(snapshot, services, node, nodes, action="restore")
+        return node
+    pins = [snapshot.volume_pins[key] for key in keys if key in snapshot.volume_pins]
+    for pin in pins:
+        is_usable = not (pin.is_removed or pin.export or pin.node_id in occupied)
+        if is_usable and not is_node_lost(snapshot, nodes, pin.node_id):
+            return snapshot.nodes[pin.node_id]
+    candidates = [
+        node
+        for node_id, node in snapshot.nodes.items()
+        if node.availability is Availability.ACTIVE
+        and node_id not in occupied
+        and (observed := nodes.get(node_id)) is not None
+        and observed.condition is NodeCondition.READY
+        and not observed.faults
+        and _can_run(snapshot, nodes, services, node)
+    ]
+    if not candidates:
+        raise FailedPrecondition(
+            f"no ready node can run the services of {volume.display_name}",
+            hint="see `dray node ls`, and check their placement constraints",
+        )
+
+    # `max_replicas_per_node` may keep a replica off the nodes of the others.
+    replica_nodes = {
+        pin.node_id
+        for key, pin in snapshot.volume_pins.items()
+        if key.project == volume.key.project
+        and key not in keys
+        and services & list_services(snapshot, key)
+    }
+
+    def rank(node: NodeRecord) -> tuple[bool, bool, int, str]:
+        assignment = snapshot.assignments.get(node.node_id)
+        has_stale_copy = any(stale_copy_on(snapshot, pin, node.node_id) for pin in pins)
+        task_count = len(assignment.tasks) if assignment else 0
+        return node.node_id in replica_nodes, has_stale_copy, task_count, node.name
+
+    return min(candidates, key=rank)
+
+
+def _find_related(
+    snapshot: Snapshot, key: VolumeKey
+) -> tuple[frozenset[ServiceKey], list[VolumeKey]]:
+    """Return the services and volumes that must be on one node with a volume; it comes first."""
+    users = {
+        other: list_services(snapshot, other)
+        for other in (key, *snapshot.volume_pins)
+        if other.project == key.project
+    }
+    keys, owners = [key], find_owner_slots(snapshot, key)
+    for member in keys:  # it grows
+        keys += [
+            other
+            for other in sorted(users)
+            if other not in keys
+            and users[other] & users[member]
+            and not (owners and owners.isdisjoint(find_owner_slots(snapshot, other) or owners))
+        ]
+    return frozenset(service for member in keys for service in users[member]), keys
+
+
+def _can_run(
+    snapshot: Snapshot, nodes: NodeObservations, services: frozenset[ServiceKey], node: NodeRecord
+) -> bool:
+    try:
+        check_placement(snapshot, services, node, nodes, action="restore")
+    except DrayError:
+        return False
+    return True
+
+
+def build_restored_pin(
+    view: ReplicationView, key: VolumeKey, node_id: NodeId, origin: str
+) -> VolumePin:
+    """Return the pin of a copy that a node has restored or forked; another copy becomes stale.
+
+    Raises:
+        FailedPrecondition: A service has started on another copy meanwhile.
+    """
+    snapshot = view.snapshot
+    old = snapshot.volume_pins.get(key)
+    is_made = not key.volume.startswith("/")  # nodes do not report directories
+    if old is None or old.node_id != node_id or old.is_removed:
+        refuse_if_in_use(snapshot, view.observed.nodes, key)
+        return pin_volume_to_node(snapshot, key, node_id, view.now_unix_s, is_made=is_made)
+    if old.replication is not None:  # a failover to an earlier replica would undo the restore
+        return pin_new_lineage(snapshot, old, origin, view.now_unix_s)
+    return replace(old, is_made=is_made, is_given_up=False)

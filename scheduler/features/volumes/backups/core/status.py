@@ -1,0 +1,96 @@
+"""Describes backup targets and protected volumes for users."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from dray.model import EventKind, EventLevel, ProjectSpec
+from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume, list_policy_volumes
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
+from dray.scheduler.store.core.backup_records import BackupStatus
+from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.views import BackupTarget, ProtectedVolume, RunHistory, TransferProgress
+
+__all__ = [
+    "describe_protected_volumes",
+    "describe_targets",
+    "find_status",
+    "list_missing_target_events",
+    "list_missing_target_warnings",
+]
+
+
+def find_status(snapshot: Snapshot, volume: PolicyVolume) -> BackupStatus | None:
+    """Return a volume's results; None: it has none with the repository of its present target."""
+    status = snapshot.backup_statuses.get(volume.key)
+    target = snapshot.backup_targets.get(volume.policy.target)
+    # Backups are found by the Compose key, so a volume whose key has changed has none.
+    is_same = status is not None and status.label in ("", volume.label)
+    return status if status and is_same and target and status.url == target.spec.url else None
+
+
+def describe_protected_volumes(
+    snapshot: Snapshot, project: str, running: Mapping[VolumeKey, TransferProgress]
+) -> Iterator[ProtectedVolume]:
+    """Yield the volumes with a policy, of one project or of all."""
+    for volume in list_policy_volumes(snapshot, project):
+        policy = volume.policy
+        view = ProtectedVolume(
+            volume.key.project,
+            volume.label,
+            volume.name_on_node,
+            pinned_node_name(snapshot, volume.pin) if volume.pin else "",
+            policy.target,
+            policy.schedule,
+            running=running.get(volume.key),
+        )
+        if policy.target not in snapshot.backup_targets:
+            yield replace(view, backups=RunHistory(problem=_describe_missing_target(policy.target)))
+        elif (status := find_status(snapshot, volume)) is not None:
+            yield replace(
+                view,
+                backups=status.backups,
+                verifications=status.verifications,
+                warning=status.shrinkage or status.warning,
+                is_suspect=bool(status.shrinkage),
+            )
+        else:
+            yield view
+
+
+def describe_targets(snapshot: Snapshot) -> Iterator[BackupTarget]:
+    """Yield the backup targets by name."""
+    counts = Counter(volume.policy.target for volume in list_policy_volumes(snapshot))
+    for name, target in sorted(snapshot.backup_targets.items()):
+        yield BackupTarget(
+            name, target.spec, counts[name], target.cluster_backups, target.expiries.problem
+        )
+
+
+def list_missing_target_warnings(snapshot: Snapshot, project: ProjectSpec) -> Iterator[str]:
+    """Yield a warning for each policy of a project that names no existing target."""
+    for policy in project.backups:
+        if policy.target not in snapshot.backup_targets:
+            cause = _describe_missing_target(policy.target)
+            yield f"{project.name}/{policy.volume} is not backed up: {cause}"
+
+
+def list_missing_target_events(snapshot: Snapshot) -> Iterator[EventDraft]:
+    """Yield a warning event for each policy that names no existing target."""
+    for project, record in snapshot.projects.items():
+        for policy in record.spec.backups:
+            if policy.target not in snapshot.backup_targets:
+                yield EventDraft(
+                    EventKind.VOLUME,
+                    EventLevel.WARNING,
+                    f"{project}/{policy.volume}",
+                    f"it is not backed up: {_describe_missing_target(policy.target)}",
+                    "backup target missing",
+                )
+
+
+def _describe_missing_target(name: str) -> str:
+    return f"there is no backup target {name}; an admin adds it with `dray backup-target add`"

@@ -1,0 +1,260 @@
+"""Finds the data that backup policies refer to, and the tasks that use it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from dray.compose.checks.databases import find_database_mounts
+from dray.errors import FailedPrecondition, InvalidRequest, NotFound
+from dray.model import (
+    BackupPolicy,
+    ProjectSpec,
+    ServiceSpec,
+    TaskAssignment,
+    is_everywhere,
+)
+from dray.scheduler.planning.reconcile.data.users import (
+    list_data_mounts,
+    list_tasks,
+    strip_slot_suffix,
+)
+from dray.scheduler.state.core.lookup import services_of
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.templates.swarm import could_expand_to, has_placeholders
+
+_NAMES_SHOWN_MAX: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class PolicyVolume:
+    """A volume or bind mount, with its backup policy.
+
+    Attributes:
+        key: Its project, and its name as pins have it.
+        label: Its name in commands and tags: the Compose key, unless each replica has its own.
+        policy: Its policy; one without a target stands for none.
+        pin: Where its data is; None: it has none yet.
+    """
+
+    key: VolumeKey
+    label: str
+    policy: BackupPolicy
+    pin: VolumePin | None
+
+    @property
+    def display_name(self) -> str:
+        """Its name for users, such as "shop/pgdata"."""
+        return f"{self.key.project}/{self.label}"
+
+    @property
+    def name_on_node(self) -> str:
+        """Docker's name of it, or its directory."""
+        return strip_slot_suffix(self.key.volume)
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeUser:
+    """A task, with the volumes and paths that it mounts, writes to, and keeps a database in."""
+
+    task: TaskAssignment
+    spec: ServiceSpec
+    names: frozenset[str]
+    written_names: frozenset[str]
+    database_names: frozenset[str]
+
+
+def list_policy_volumes(snapshot: Snapshot, project: str = "") -> list[PolicyVolume]:
+    """Return the volumes that have a policy, of one project or of all, in order."""
+    specs = {
+        name: record.spec
+        for name, record in snapshot.projects.items()
+        if record.spec.backups and project in ("", name)
+    }
+    pins: dict[str, list[VolumePin]] = {name: [] for name in specs}
+    for pin in snapshot.volume_pins.values() if specs else ():
+        if pin.project in pins:
+            pins[pin.project].append(pin)
+    volumes = (
+        volume
+        for name, spec in specs.items()
+        for policy in spec.backups
+        for volume in _resolve_policy(spec, policy, pins[name])
+    )
+    return sorted(volumes, key=lambda volume: (volume.key.project, volume.label))
+
+
+def _resolve_policy(
+    spec: ProjectSpec, policy: BackupPolicy, pins: Iterable[VolumePin]
+) -> Iterator[PolicyVolume]:
+    name = next((item.name for item in spec.volumes if item.key == policy.volume), policy.volume)
+    matches = [pin for pin in pins if could_expand_to(name, strip_slot_suffix(pin.volume))]
+    for pin in matches:
+        label = policy.volume if pin.volume == name else pin.volume
+        has_data = not pin.is_removed and (pin.is_made or name.startswith("/"))
+        yield PolicyVolume(
+            VolumeKey(spec.name, pin.volume), label, policy, pin if has_data else None
+        )
+    if not matches:
+        yield PolicyVolume(VolumeKey(spec.name, name), policy.volume, policy, None)
+
+
+def find_policy_volume(snapshot: Snapshot, project: str, volume: str) -> PolicyVolume:
+    """Return a volume by its Compose key, Docker name or path, whether it has a policy or not.
+
+    One that the project does not know gets the name that Compose would give it, and no pin.
+    """
+    for known in list_policy_volumes(snapshot, project):
+        if volume in (known.label, known.key.volume):
+            return known
+    record = snapshot.projects.get(project)
+    names = {spec.key: spec.name for spec in record.spec.volumes} if record else {}
+    if volume in names:
+        name, label = names[volume], volume
+    elif volume.startswith(("/", f"{project}_")) or volume in names.values():
+        name, label = volume, next((key for key in names if names[key] == volume), volume)
+    else:
+        name, label = f"{project}_{volume}", volume
+    pin = snapshot.volume_pins.get(VolumeKey(project, name))
+    pin = None if pin is None or pin.is_removed else pin
+    return PolicyVolume(VolumeKey(project, name), label, BackupPolicy(label, ""), pin)
+
+
+def refuse_if_per_replica(snapshot: Snapshot, volume: PolicyVolume) -> None:
+    """Raise `InvalidRequest` if a name stands for the volumes of several replicas."""
+    project, template = volume.key.project, volume.name_on_node
+    if has_placeholders(template):
+        names = sorted(
+            f"{project}/{key.volume}"
+            for key in snapshot.volume_pins
+            if key.project == project and could_expand_to(template, key.volume)
+        )
+        raise InvalidRequest(
+            f"each replica has its own {volume.display_name}",
+            hint=f"name one of: {', '.join(names[:_NAMES_SHOWN_MAX])}"
+            if names
+            else f"name one as `dray volume backups {project}` lists it",
+        )
+
+
+def require_pin(volume: PolicyVolume) -> VolumePin:
+    """Return the pin of a volume whose data is on one node.
+
+    Raises:
+        DrayError: It has no data, or not on a node.
+    """
+    if volume.pin is None:
+        raise NotFound(
+            f"{volume.display_name} has no data on any node", hint="see `dray volume ls`"
+        )
+    if volume.pin.export:
+        raise FailedPrecondition(
+            f"{volume.display_name} is on the network file system {volume.pin.export}",
+            hint="back it up and restore it on its server",
+        )
+    return volume.pin
+
+
+def group_with(snapshot: Snapshot, volume: PolicyVolume) -> list[PolicyVolume]:
+    """Return the volumes that are saved at the same moment as one, beginning with it.
+
+    These share a task and a schedule with it, as a database's data and its log may.
+    """
+    pin = require_pin(volume)
+    candidates = [
+        other
+        for other in list_policy_volumes(snapshot, volume.key.project)
+        if other.key != volume.key
+        and other.pin is not None
+        and (other.pin.node_id, other.pin.export) == (pin.node_id, "")
+        and _timing_of(other.policy) == _timing_of(volume.policy)
+    ]
+    group = [volume]
+    for member in group if candidates else ():  # it grows
+        names = {name for user in _describe_users(snapshot, member) for name in user.names}
+        group += [
+            other for other in candidates if other.name_on_node in names and other not in group
+        ]
+    return group
+
+
+def list_saved_together(snapshot: Snapshot, volume: PolicyVolume) -> list[VolumeKey]:
+    """Return the volumes that one backup of a volume claims."""
+    if volume.pin is None:
+        require_pin(volume)
+    group = group_with(snapshot, volume) if volume.pin and not volume.pin.export else [volume]
+    return [member.key for member in group]
+
+
+def _timing_of(policy: BackupPolicy) -> tuple[object, ...]:
+    return (policy.target, policy.schedule, policy.timezone, policy.is_consistent)
+
+
+def find_service_task(snapshot: Snapshot, volume: PolicyVolume, purpose: str) -> VolumeUser:
+    """Return the task that runs a volume's hooks, or on which its verification is modelled.
+
+    Raises:
+        FailedPrecondition: There is none on the volume's node.
+    """
+    name, service = volume.name_on_node, volume.policy.service
+    # The tenant policy has checked exactly these services, at their newest revision.
+    records = services_of(snapshot, volume.key.project).values()
+    runners = {spec.name for spec in volume.policy.select_runners(item.spec for item in records)}
+    users = [
+        user
+        for user in _describe_users(snapshot, volume)
+        if not user.task.stop and user.task.slot.service in runners
+    ]
+    if not users:
+        who = f"{volume.key.project}/{service}" if service else "no service that mounts it"
+        raise FailedPrecondition(
+            f"{purpose} of {volume.display_name} needs a running service, but {who} "
+            f"{'is not running' if service else 'is running'}",
+            hint="start it with `dray start`",
+        )
+    return min(
+        users,
+        key=lambda user: (
+            name not in user.written_names,
+            user.spec.task.container.healthcheck is None,
+            user.task.slot,
+        ),
+    )
+
+
+def _describe_users(snapshot: Snapshot, volume: PolicyVolume) -> Sequence[VolumeUser]:
+    """Return the tasks of a volume's project that mount it on its node."""
+    users = []
+    for _, task in list_tasks(snapshot, volume.key, require_pin(volume).node_id):
+        record = snapshot.service_revision(task.slot.service_key, task.service_revision)
+        if task.slot.project != volume.key.project or record is None:
+            continue
+        container = record.spec.task.container
+        mounts = list_data_mounts(snapshot, record)
+        names = {item.mount: item.expand(task.slot.slot) for item in mounts}
+        written = frozenset(name for mount, name in names.items() if not mount.read_only)
+        databases = frozenset(
+            names[item] for item in find_database_mounts(container) if item in names
+        )
+        users.append(VolumeUser(task, record.spec, frozenset(names.values()), written, databases))
+    return users
+
+
+def describe_unrestored_mounts(user: VolumeUser, restored: Collection[str]) -> str:
+    """Return what a verification leaves empty, as an addition to its result; empty: nothing.
+
+    Raises:
+        FailedPrecondition: A database would create new data, and be healthy without the backup.
+    """
+    if missing := sorted(user.database_names.difference(restored)):
+        raise FailedPrecondition(
+            f"the health check of {user.spec.name} would prove nothing: its database is in "
+            f"{missing[0]}, which this backup does not contain",
+            hint="give both volumes the same target and schedule; test a dump by loading it",
+        )
+    empty = sorted(
+        name for name in user.written_names.difference(restored) if not is_everywhere(name)
+    )
+    return f", with nothing in {', '.join(empty)}" if empty else ""

@@ -1,0 +1,214 @@
+"""Backs up, restores and verifies volumes, for users' calls and for the schedule."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from dray.cluster.backup_instances import list_instance_ids
+from dray.cluster.backup_jobs import (
+    BackupHook,
+    BackupReport,
+    BackupSource,
+    SavedSnapshot,
+    StoredSnapshot,
+    VerificationJob,
+    VerifiedSource,
+    VolumeBackupJob,
+)
+from dray.cluster.backup_tags import SnapshotKind, format_tags
+from dray.errors import DrayError, PeerMisbehaved, Unavailable
+from dray.model import Hook, NodeRecord
+from dray.scheduler.features.volumes.backups.activity import Activity, OnProgress
+from dray.scheduler.features.volumes.backups.core import catalog
+from dray.scheduler.features.volumes.backups.core.volumes import (
+    PolicyVolume,
+    describe_unrestored_mounts,
+    find_service_task,
+    group_with,
+    require_pin,
+)
+from dray.scheduler.features.volumes.backups.repositories import Repositories
+from dray.scheduler.features.volumes.backups.results import ResultStore
+from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
+from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.store.core.backup_records import BackupTargetRecord
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import Backup, BackupSelection, SavedBackup
+
+__all__ = ["BackupOperations"]
+
+
+class BackupOperations:
+    """One scheduler's backup operations; they work while it leads.
+
+    Attributes:
+        environment: The scheduler's dependencies.
+        activity: The running operations.
+        repositories: Runs jobs on nodes.
+        results: Stores results and events.
+    """
+
+    def __init__(self, environment: ApiEnvironment) -> None:
+        """Start without operations."""
+        self.environment = environment
+        self.activity = Activity()
+        self.repositories = Repositories(environment)
+        self.results = ResultStore(environment)
+
+    async def back_up(
+        self,
+        group: Sequence[PolicyVolume],
+        target: BackupTargetRecord,
+        on_progress: OnProgress,
+        on_saved: Callable[[SavedBackup], None],
+        *,
+        accepts_size: bool = False,
+    ) -> None:
+        """Back up some volumes of one node at one instant, and store the results.
+
+        With `accepts_size`, the backups are not suspect, however small they are.
+
+        Raises:
+            DrayError: It failed; `on_saved` has got the backups that are complete.
+        """
+        snapshot = self.environment.mirror.snapshot
+        saved: dict[str, SavedSnapshot] = {}
+
+        def collect(report: BackupReport) -> None:
+            if report.saved is not None:
+                saved[report.saved.name] = report.saved
+                self.activity.changed_targets.add(target.name)
+                on_saved(self.describe_saved(report.saved, target))
+
+        async with self.activity.share(target.name):
+            started_s = self.environment.clock.unix_s()
+            try:
+                node = self._find_data_node(snapshot, group[0])
+                job = await self.repositories.prepare_job(target)
+                plan = replace(self._plan_backup(snapshot, group), accepts_size=accepts_size)
+                job = replace(job, back_up=plan)
+                await self.repositories.run(node, job, on_progress, collect)
+                if any(member.name_on_node not in saved for member in group):
+                    raise PeerMisbehaved(f"node {node.name} reported no backup")
+            except DrayError as error:
+                self.activity.note_failure(target.name, error)
+                for member in group:
+                    await self.results.record_backup(member, target.spec.url, error)
+                raise
+            for member in group:
+                made = saved[member.name_on_node]
+                await self.results.record_backup(
+                    member, target.spec.url, started_s, made.warning, made.snapshot.tags
+                )
+
+    def _plan_backup(self, snapshot: Snapshot, group: Sequence[PolicyVolume]) -> VolumeBackupJob:
+        group_tag = f"{self.environment.random_bytes(8).hex()}:{len(group)}" if group[1:] else ""
+        sources = tuple(
+            BackupSource(
+                volume.name_on_node,
+                catalog.tag_volume_backup(snapshot.cluster, volume, SnapshotKind.VOLUME, group_tag),
+            )
+            for volume in group
+        )
+
+        def list_hooks(select: Callable[[PolicyVolume], Hook | None]) -> tuple[BackupHook, ...]:
+            hooks = (
+                BackupHook(
+                    find_service_task(snapshot, volume, "the backup hook").task.task_id,
+                    hook,
+                    volume.policy.hook_timeout_s,
+                )
+                for volume in group
+                if (hook := select(volume)) is not None
+            )
+            return tuple(dict.fromkeys(hooks))
+
+        policies = [volume.policy for volume in group]
+        return VolumeBackupJob(
+            group[0].key.project,
+            sources,
+            min(policy.pause_s for policy in policies) if policies[0].is_consistent else 0.0,
+            list_hooks(lambda volume: volume.policy.before),
+            list_hooks(lambda volume: volume.policy.after),
+            instance_ids=list_instance_ids(snapshot.cluster),
+        )
+
+    async def verify(
+        self,
+        volume: PolicyVolume,
+        target: BackupTargetRecord,
+        selection: BackupSelection,
+        on_progress: OnProgress,
+    ) -> tuple[Backup, str]:
+        """Run the health check on a backup; return it, and one sentence on what was proven.
+
+        Raises:
+            DrayError: It could not be restored or checked, or the check failed.
+        """
+        is_newest = not selection.backup_id and selection.until_unix_s is None
+        async with self.activity.share(target.name):
+            started_s = self.environment.clock.unix_s()
+            try:
+                result = await self._run_verification(volume, target, selection, on_progress)
+            except DrayError as error:
+                if is_newest:
+                    await self.results.record_verification(volume, target.spec.url, error)
+                raise
+            if is_newest:
+                await self.results.record_verification(
+                    volume, target.spec.url, started_s, result[0].backup_id
+                )
+            return result
+
+    async def _run_verification(
+        self,
+        volume: PolicyVolume,
+        target: BackupTargetRecord,
+        selection: BackupSelection,
+        on_progress: OnProgress,
+    ) -> tuple[Backup, str]:
+        snapshot = self.environment.mirror.snapshot
+        node = self._find_data_node(snapshot, volume)
+        user = find_service_task(snapshot, volume, "the verification")
+        snapshots = await self.list_project_snapshots(target, volume.key.project, [node])
+        chosen = catalog.select_backup(snapshots, volume, selection, snapshot.cluster)
+        sources = [VerifiedSource(volume.name_on_node, chosen.snapshot_id)]
+        sources += (
+            VerifiedSource(other.name_on_node, member.snapshot_id)
+            for other in group_with(snapshot, volume)[1:]
+            if (member := catalog.find_group_member(snapshots, chosen, other)) is not None
+            and other.name_on_node in user.names
+        )
+        caveat = describe_unrestored_mounts(user, [source.name for source in sources])
+        job = await self.repositories.prepare_job(target)
+        job = replace(job, verify=VerificationJob(user.task.task_id, tuple(sources)))
+        reports: list[BackupReport] = []
+        await self.repositories.run(node, job, on_progress, reports.append)
+        if not reports or not reports[-1].summary:
+            raise PeerMisbehaved(f"node {node.name} reported no result")
+        backup = catalog.describe_snapshot(chosen, target.name, snapshot.cluster)
+        return backup, reports[-1].summary + caveat
+
+    async def list_project_snapshots(
+        self, target: BackupTargetRecord, project: str, nodes: Sequence[NodeRecord]
+    ) -> list[StoredSnapshot]:
+        """Return a project's snapshots, oldest first, as the first of some nodes reads them."""
+        job = await self.repositories.prepare_job(target)
+        return (await self.repositories.list_snapshots(nodes, job, format_tags(project=project)))[1]
+
+    def describe_saved(self, saved: SavedSnapshot, target: BackupTargetRecord) -> SavedBackup:
+        """Return a node's new snapshot as users see it."""
+        cluster = self.environment.mirror.snapshot.cluster
+        backup = catalog.describe_snapshot(saved.snapshot, target.name, cluster)
+        return SavedBackup(backup, saved.added_bytes, saved.paused_s, saved.warning)
+
+    def _find_data_node(self, snapshot: Snapshot, volume: PolicyVolume) -> NodeRecord:
+        pin = require_pin(volume)
+        if is_node_lost(snapshot, self.repositories.observe_nodes(), pin.node_id):
+            raise Unavailable(
+                f"{volume.display_name} is on {pinned_node_name(snapshot, pin)}, which is "
+                f"{'down' if pin.node_id in snapshot.nodes else 'removed'}",
+                hint=f"if it is lost: `dray volume restore {volume.display_name} --at latest`",
+            )
+        return snapshot.nodes[pin.node_id]

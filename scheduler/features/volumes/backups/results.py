@@ -1,0 +1,188 @@
+"""Stores the results of backups and verifications, with an event when they fail or recover."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.backup_sizes import describe_shrinkage
+from dray.cluster.backup_tags import parse_tags
+from dray.errors import DrayError
+from dray.model import EventKind, EventLevel
+from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.volumes.backups.core.history import record_failure
+from dray.scheduler.features.volumes.backups.core.status import find_status
+from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
+from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
+from dray.scheduler.store.core.codec import encode
+from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.keys import backup_status_key, backup_target_key
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.interface import Compare, Operation, Put
+from dray.views import RunHistory
+
+__all__ = ["Outcome", "ResultStore"]
+
+_ATTEMPTS_MAX: Final = 10
+_RETRY_INTERVAL_S: Final = 0.2
+_MIRROR_TIMEOUT_S: Final = 3.0
+
+Outcome = float | DrayError
+"""When a successful run began, in Unix seconds; or why it failed."""
+_Change = tuple[Sequence[Operation], Sequence[EventDraft]]
+
+
+class ResultStore:
+    """Writes results while this scheduler leads.
+
+    Attributes:
+        fence: Holds during the current term; None: there is none, and results are dropped.
+    """
+
+    def __init__(self, environment: ApiEnvironment) -> None:
+        """Start without a term."""
+        self._environment = environment
+        self._lock = asyncio.Lock()
+        self.fence: Compare | None = None
+
+    async def record_backup(
+        self,
+        volume: PolicyVolume,
+        url: str,
+        outcome: Outcome,
+        warning: str = "",
+        tags: Sequence[str] = (),
+    ) -> None:
+        """Store the result of a volume's backup, if it was to its policy's repository."""
+
+        def change(status: BackupStatus) -> tuple[BackupStatus, list[EventDraft]]:
+            history, events = self._advance(status.backups, outcome, volume.display_name, "backup")
+            if isinstance(outcome, DrayError):
+                return replace(status, backups=history), events
+            shrinkage = describe_shrinkage(parse_tags(tags))
+            if shrinkage and not status.shrinkage:
+                name, level = volume.display_name, EventLevel.WARNING
+                events.append(
+                    EventDraft(EventKind.VOLUME, level, name, shrinkage, "backup suspect")
+                )
+            return replace(status, backups=history, warning=warning, shrinkage=shrinkage), events
+
+        await self._update_status(volume, url, change)
+
+    async def record_verification(
+        self, volume: PolicyVolume, url: str, outcome: Outcome, backup_id: str = ""
+    ) -> None:
+        """Store the result of verifying a volume's newest backup."""
+
+        def change(status: BackupStatus) -> tuple[BackupStatus, list[EventDraft]]:
+            history, events = self._advance(
+                status.verifications, outcome, volume.display_name, "backup verification"
+            )
+            if isinstance(outcome, DrayError):
+                since_s = status.doubted_since_unix_s or status.backups.succeeded_unix_s
+                status = replace(status, doubted_since_unix_s=since_s)
+            else:
+                status = replace(status, verified_backup_id=backup_id, doubted_since_unix_s=0.0)
+            return replace(status, verifications=history), events
+
+        await self._update_status(volume, url, change)
+
+    async def record_cluster_backup(self, target: BackupTargetRecord, outcome: Outcome) -> None:
+        """Store the result of a backup of the cluster's state."""
+
+        def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
+            history, events = self._advance(old.cluster_backups, outcome, "", "cluster backup")
+            return replace(old, cluster_backups=history), events
+
+        await self._update_target(target, change)
+
+    async def record_expiry(self, target: BackupTargetRecord, outcome: Outcome) -> None:
+        """Store the result of removing old backups."""
+
+        def change(old: BackupTargetRecord) -> tuple[BackupTargetRecord, list[EventDraft]]:
+            history, events = self._advance(old.expiries, outcome, "", "removal of old backups")
+            return replace(old, expiries=history), events
+
+        await self._update_target(target, change)
+
+    def _advance(
+        self, history: RunHistory, outcome: Outcome, subject: str, what: str
+    ) -> tuple[RunHistory, list[EventDraft]]:
+        """Return the history after a run, and an event unless the run ended like the last one."""
+        kind = EventKind.VOLUME if subject else EventKind.CLUSTER
+        if not isinstance(outcome, DrayError):
+            event = EventDraft(
+                kind, EventLevel.INFO, subject, f"the {what} succeeded again", f"{what} recovered"
+            )
+            return RunHistory(outcome), [event] if history.failures else []
+        new = record_failure(history, str(outcome), self._environment.clock.unix_s())
+        event = EventDraft(
+            kind, EventLevel.WARNING, subject, f"the {what} failed: {new.problem}", f"{what} failed"
+        )
+        return new, [event] if new.problem != history.problem else []
+
+    async def _update_status(
+        self,
+        volume: PolicyVolume,
+        url: str,
+        change: Callable[[BackupStatus], tuple[BackupStatus, list[EventDraft]]],
+    ) -> None:
+        def build(snapshot: Snapshot) -> _Change:
+            target = snapshot.backup_targets.get(volume.policy.target)
+            if target is None or target.spec.url != url:
+                return (), ()
+            first = BackupStatus(
+                volume.key.project, volume.key.volume, url, self._environment.clock.unix_s()
+            )
+            status, events = change(find_status(snapshot, volume) or first)
+            status = replace(status, label=volume.label)
+            return (
+                Put(backup_status_key(volume.key.project, volume.key.volume), encode(status)),
+            ), events
+
+        await self.commit(build)
+
+    async def _update_target(
+        self,
+        target: BackupTargetRecord,
+        change: Callable[[BackupTargetRecord], tuple[BackupTargetRecord, list[EventDraft]]],
+    ) -> None:
+        def build(snapshot: Snapshot) -> _Change:
+            old = snapshot.backup_targets.get(target.name)
+            if old is None or old.spec.url != target.spec.url:
+                return (), ()
+            new, events = change(old)
+            named = [replace(event, subject=f"backup target {target.name}") for event in events]
+            return (Put(backup_target_key(target.name), encode(new)),), named
+
+        await self.commit(build)
+
+    async def commit(self, build: Callable[[Snapshot], _Change]) -> None:
+        """Commit the writes and events that `build` derives from the store; log a failure."""
+        environment = self._environment
+        async with self._lock:
+            problem = "it conflicted with other writes"
+            for _ in range(_ATTEMPTS_MAX):
+                try:
+                    snapshot = environment.mirror.snapshot
+                    operations, events = build(snapshot)
+                    if self.fence is None or not (operations or events):
+                        return
+                    now_s = environment.clock.unix_s()
+                    revision = await commit_with_events(
+                        environment.store, snapshot, self.fence, now_s, operations, events
+                    )
+                except DrayError as error:
+                    problem = str(error)
+                    break
+                if revision is not None:
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(_MIRROR_TIMEOUT_S):
+                            await environment.mirror.wait_revision(revision)
+                    return
+                await environment.clock.sleep(_RETRY_INTERVAL_S)
+            environment.log.warning("backup result not stored", error=problem)

@@ -1,0 +1,268 @@
+"""Tracks how a group's rounds go, and says why it is less protected than it should be."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from dray.cluster.ports import LEASE_PORT
+from dray.cluster.replication import WRITE_LEASE_S
+from dray.model import EventKind, EventLevel
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core.promotion import explain_blocked_failover
+from dray.scheduler.features.volumes.core.protection import explain_lost_quorum, explain_no_failover
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
+from dray.scheduler.planning.replication.drains import explain_anonymous_data, explain_immovable
+from dray.scheduler.planning.replication.groups import (
+    GroupVolume,
+    ServiceImage,
+    VolumeGroup,
+    list_group_images,
+)
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.events import EventDraft
+from dray.views import Replica, ReplicatedVolume
+
+__all__ = [
+    "GroupHealth",
+    "HolderHealth",
+    "ImageCheck",
+    "describe_problem_change",
+    "describe_volumes",
+    "find_problem",
+]
+
+GRACE_S: Final = 30.0  # a restart of a daemon, or a new lease, takes less
+FAILURES_UNTIL_REPORTED: Final = 2
+_PROBLEM_CHARS_MAX: Final = 500
+_NO_FAILOVER: Final = "it would not fail over"
+_NO_IMAGE: Final = "its services may not start after a failover"
+
+
+@dataclass(slots=True)
+class HolderHealth:
+    """The rounds to one holder; times are on the leader's monotonic clock.
+
+    Attributes:
+        taken_at_s: When its newest replica was taken, at the earliest; None: it has none.
+        is_synced: Its last round succeeded.
+        failures: Failed rounds since then.
+        holder_failures: Those in which the holder refused a snapshot.
+        error: Why the last one failed.
+        due_at_s: When the next one starts.
+    """
+
+    taken_at_s: float | None = None
+    is_synced: bool = False
+    failures: int = 0
+    holder_failures: int = 0
+    error: str = ""
+    due_at_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class ImageCheck:
+    """The last attempt to have a holder pull the services' images.
+
+    Attributes:
+        images: Those that it was asked for.
+        failure: Why it lacks one; empty: it has them all.
+        failures: Failed attempts in a row.
+        due_at_s: When it is asked again.
+    """
+
+    images: tuple[ServiceImage, ...] = ()
+    failure: str = ""
+    failures: int = 0
+    due_at_s: float = 0.0
+
+
+@dataclass(slots=True)
+class GroupHealth:
+    """What the leader remembers of one group's current copies.
+
+    Attributes:
+        holders: The rounds, by holder.
+        image_checks: By holder.
+        age_check_due_at_s: When the holders may next be asked, while its node is lost.
+        operation: The conversion or move that was last tried; empty: none is due.
+        operation_problem: Why it did not happen.
+        operation_due_at_s: When the next one may be tried.
+        delay_after_stop_s: The last back-off of one that failed after stopping the services.
+        unarmed_since_s: Since when it lacks the lease that a failover needs; None: it does not.
+        lease_error: Why its node did not accept its leases.
+    """
+
+    holders: dict[NodeId, HolderHealth] = field(default_factory=dict)
+    image_checks: dict[NodeId, ImageCheck] = field(default_factory=dict)
+    age_check_due_at_s: float = 0.0
+    operation: str = ""
+    operation_problem: str = ""
+    operation_due_at_s: float = 0.0
+    delay_after_stop_s: float = 0.0
+    unarmed_since_s: float | None = None
+    lease_error: str = ""
+
+    @property
+    def synced(self) -> list[NodeId]:
+        """Return the holders whose last round succeeded."""
+        return [node_id for node_id, holder in self.holders.items() if holder.is_synced]
+
+
+def find_problem(
+    view: ReplicationView, group: VolumeGroup, health: GroupHealth, now_s: float
+) -> str | None:
+    """Return a group's most important problem; empty: it has none. None: too early to say."""
+    if problem := next(_list_problems(view, group, health, now_s), ""):
+        return problem[:_PROBLEM_CHARS_MAX]
+    if not view.is_connected(group.node_id) or not group.replicated:
+        return None
+    is_complete = len(health.synced) >= group.copies - 1 and health.unarmed_since_s is None
+    if is_complete and group.loss_max_s:
+        is_complete = not explain_no_failover(view, group, _measure_ages_s(health, now_s))
+    return "" if is_complete else None
+
+
+def _list_problems(
+    view: ReplicationView, group: VolumeGroup, health: GroupHealth, now_s: float
+) -> Iterator[str]:
+    is_waiting = view.is_lost(group.node_id) and group.loss_max_s and group.running_services
+    if is_waiting and (reason := explain_blocked_failover(view, group)):
+        yield f"it has not failed over: {reason}"
+    if health.operation_problem:
+        yield health.operation_problem
+    if not view.is_connected(group.node_id) or not group.replicated:
+        return
+    if reason := explain_anonymous_data(group, view):
+        yield f"{_NO_FAILOVER if group.loss_max_s else 'its replicas are incomplete'}: {reason}"
+    if group.loss_max_s:  # before the replicas' problems: `describe_volumes` reads this one
+        for node_id in filter(view.is_connected, group.holders):
+            if failure := health.image_checks.get(node_id, ImageCheck()).failure:
+                yield f"{_NO_IMAGE}: {view.name_of(node_id)} {failure}"
+    yield from _list_replica_problems(view, group, health)
+    if group.loss_max_s and (reason := _explain_lasting_obstacle(view, group, health, now_s)):
+        yield f"{_NO_FAILOVER}: {reason}"
+
+
+def _measure_ages_s(health: GroupHealth, now_s: float) -> dict[NodeId, float]:
+    return {
+        node_id: now_s - holder.taken_at_s
+        for node_id, holder in health.holders.items()
+        if holder.taken_at_s is not None
+    }
+
+
+def _list_replica_problems(
+    view: ReplicationView, group: VolumeGroup, health: GroupHealth
+) -> Iterator[str]:
+    for node_id in group.holders:
+        holder, name = health.holders.get(node_id, HolderHealth()), view.name_of(node_id)
+        if not view.is_connected(node_id) and view.seconds_in_condition(node_id) > GRACE_S:
+            yield f"its replica on {name} is not updated: the node does not respond"
+        elif holder.failures >= FAILURES_UNTIL_REPORTED:
+            yield f"its replica on {name} is not updated: {holder.error}"
+        elif reason := view.explain_ineligible(group, node_id):
+            yield f"its replica could not be used: {reason}"
+        elif holder.is_synced and holder.error:  # a warning of the volume's node
+            yield holder.error
+    others = [node for node in view.snapshot.nodes if node not in (group.node_id, *group.holders)]
+    reasons = [view.explain_unsuitable(group, node) for node in others]
+    is_settled = view.seconds_in_condition(group.node_id) > GRACE_S or all(
+        map(view.is_connected, others)
+    )
+    if len(group.holders) < group.copies - 1 and all(reasons) and is_settled:
+        cause = "; ".join(reasons[:3]) or "there is no other node"
+        yield f"it has {len(group.holders) + 1} of {group.copies} copies: {cause}"
+
+
+def _explain_lasting_obstacle(
+    view: ReplicationView, group: VolumeGroup, health: GroupHealth, now_s: float
+) -> str:
+    """Return why a group would not fail over, unless a restart or a first round explains it."""
+    if reason := explain_immovable(group):
+        return reason
+    managers = (node_id for node_id, node in view.snapshot.nodes.items() if node.is_manager)
+    witnesses = (node for v in group.volumes for x in v.state.leases for node in x.witnesses)
+    if any(
+        not view.is_connected(node_id) and view.seconds_in_condition(node_id) <= GRACE_S
+        for node_id in (*managers, *witnesses, *group.holders)
+    ):
+        return ""
+    if reason := explain_lost_quorum(view, group.node_id):
+        return reason
+    if health.unarmed_since_s is not None:
+        cause = f"{view.name_of(group.node_id)} reaches no witness on UDP port {LEASE_PORT}"
+        return (health.lease_error or cause) if now_s - health.unarmed_since_s > GRACE_S else ""
+    ages_s = _measure_ages_s(health, now_s)
+    if not health.synced or not ages_s.keys() >= set(group.holders):
+        return ""
+    if min(ages_s.values()) + WRITE_LEASE_S > group.loss_max_s + GRACE_S:
+        return "sending a snapshot takes longer than volume_loss allows"
+    return explain_no_failover(view, group, dict.fromkeys(ages_s, -WRITE_LEASE_S))  # any age
+
+
+def _explain_missing_image(
+    view: ReplicationView,
+    group: VolumeGroup,
+    holders: Iterable[NodeId],
+    checks: Mapping[NodeId, ImageCheck] | None,
+) -> str:
+    """Return a holder that may lack an image; a failover takes the newest replica regardless."""
+    if checks is None:
+        problem = group.volumes[0].state.problem
+        return problem.removeprefix(f"{_NO_IMAGE}: ") if problem.startswith(_NO_IMAGE) else ""
+    images = list_group_images(view.snapshot, group)
+    for node_id in filter(view.is_connected, holders):
+        check = checks.get(node_id, ImageCheck())
+        if node_id in group.holders and (check.failure or check.images != images):
+            return f"{view.name_of(node_id)} {check.failure or 'has yet to pull the images'}"
+    return ""
+
+
+def describe_problem_change(volume: GroupVolume, problem: str) -> EventDraft | None:
+    """Return the event for a volume's new problem; None: at most its numbers have changed."""
+    name = volume.display_name
+    if re.sub(r"\b\d[\w.]*", "", problem) == re.sub(r"\b\d[\w.]*", "", volume.state.problem):
+        return None
+    if problem:
+        text = f"volume {name}: {problem}"
+        return EventDraft(EventKind.VOLUME, EventLevel.WARNING, name, text, "replication problem")
+    text = f"volume {name} is replicated again"
+    return EventDraft(EventKind.VOLUME, EventLevel.INFO, name, text, "replication recovered")
+
+
+def describe_volumes(
+    view: ReplicationView,
+    group: VolumeGroup,
+    ages_s: Mapping[NodeId, float],
+    activity: str,
+    image_checks: Mapping[NodeId, ImageCheck] | None = None,
+) -> Iterator[ReplicatedVolume]:
+    """Yield a group's volumes for users.
+
+    Args:
+        view: The cluster.
+        group: The group.
+        ages_s: The ages of the known replicas, by holder.
+        activity: What is being done with it.
+        image_checks: By holder; None: only a failure that is the stored problem counts.
+    """
+    obstacle = ""
+    if group.loss_max_s:
+        obstacle = explain_no_failover(view, group, ages_s)
+        obstacle = obstacle or _explain_missing_image(view, group, ages_s, image_checks)
+    for volume in group.volumes:
+        yield ReplicatedVolume(
+            volume.pin.project,
+            volume.spec.key,
+            volume.pin.volume,
+            pinned_node_name(view.snapshot, volume.pin),
+            volume.spec.copies,
+            tuple(Replica(view.name_of(node), ages_s.get(node)) for node in volume.state.holders),
+            bool(group.loss_max_s) and not obstacle,
+            activity or ("waiting for its conversion" if volume.needs_conversion else ""),
+            volume.state.problem,
+            obstacle[:_PROBLEM_CHARS_MAX],
+        )

@@ -1,0 +1,96 @@
+"""Decides whether volumes may move, or be recovered, now."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from dray.errors import FailedPrecondition, NotFound
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core import promotion
+from dray.scheduler.features.volumes.core.operations import Postponed
+from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.state.core.lookup import find_node
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+
+__all__ = ["check_lost", "choose_destination", "find_transfer_source", "refuse_if_busy"]
+
+
+def choose_destination(
+    view: ReplicationView,
+    group: VolumeGroup,
+    requested: NodeId | None,
+    synced: Collection[NodeId] = (),
+) -> NodeId:
+    """Return the node that a group can move to; holders in `synced` are preferred.
+
+    Raises:
+        FailedPrecondition: There is none, or it is not the requested one.
+    """
+    if not view.is_connected(group.node_id):
+        name = group.volumes[0].display_name
+        raise FailedPrecondition(
+            f"{group.display_name} cannot move: {view.name_of(group.node_id)} does not respond",
+            hint=f"if the node is lost, see `dray volume recover {name}`",
+        )
+    if requested == group.node_id:
+        raise FailedPrecondition(f"{group.display_name} is on {view.name_of(requested)} already")
+    if reason := promotion.explain_immovable(group):
+        raise FailedPrecondition(f"{group.display_name} cannot move: {reason}")
+    refuse_if_busy(view, group)
+    candidates = [requested] if requested else sorted(group.holders, key=lambda n: n not in synced)
+    reasons = {node_id: view.explain_unsuitable(group, node_id) for node_id in candidates}
+    for node_id, reason in reasons.items():
+        if not reason:
+            return node_id
+    cause = "; ".join(reasons.values()) or "it has no replica"
+    raise FailedPrecondition(f"{group.display_name} cannot move: {cause}")
+
+
+def refuse_if_busy(view: ReplicationView, group: VolumeGroup) -> None:
+    """Raise `Postponed` if stopping a group's services would make a job or an update fail."""
+    if reason := promotion.explain_busy(view, group):
+        raise Postponed(
+            f"{group.display_name} is in use: {reason}", hint="retry when it has finished"
+        )
+
+
+def check_lost(view: ReplicationView, group: VolumeGroup) -> None:
+    """Raise `FailedPrecondition` unless a group's current copy is lost."""
+    if not promotion.is_copy_lost(view, group):
+        raise FailedPrecondition(
+            f"volume {group.display_name} is not lost: it is on "
+            f"{view.name_of(group.node_id)}, which is not down",
+            hint=f"to move it: `dray volume move {group.volumes[0].display_name} NODE`",
+        )
+
+
+def find_transfer_source(
+    view: ReplicationView, key: VolumeKey, source_node: str, target_id: NodeId
+) -> VolumePin:
+    """Return the pin of a plain volume that is to move; one that has none gets it on its node.
+
+    Raises:
+        DrayError: It is replicated, is not on the named node, or a node does not respond.
+    """
+    snapshot, name = view.snapshot, f"{key.project}/{key.volume}"
+    source_id = find_node(snapshot, source_node).node_id if source_node else None
+    pin = snapshot.volume_pins.get(key)
+    if pin is None and source_id is not None:
+        pin = pin_volume_to_node(snapshot, key, source_id, view.now_unix_s, is_made=True)
+    if pin is None or pin.is_removed or source_id not in (None, pin.node_id):
+        where = f"on {source_node}" if source_node else "on any node"
+        raise NotFound(f"{name} has no current copy {where}", hint="see `dray volume ls`")
+    if pin.replication is not None and pin.replication.is_pooled:
+        raise FailedPrecondition(f"{name} is replicated", hint="move it with `PromoteReplica`")
+    if pin.node_id == target_id:
+        raise FailedPrecondition(f"{name} is on {view.name_of(target_id)} already")
+    for node_id in (pin.node_id, target_id):
+        if not view.is_connected(node_id):
+            raise FailedPrecondition(
+                f"{name} cannot move: {view.name_of(node_id)} does not respond",
+                hint="see `dray node ls`",
+            )
+    return pin

@@ -1,0 +1,133 @@
+"""Finds what is wrong with volumes: their backups, replicas, operations and writers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from dray.compose.project.extensions.schedule import expand_shorthand
+from dray.errors import DrayError
+from dray.model import ONLY_BY_HAND
+from dray.scheduler.features.volumes.backups.core.history import is_overdue
+from dray.scheduler.features.volumes.backups.core.status import (
+    describe_protected_volumes,
+    find_status,
+)
+from dray.scheduler.features.volumes.backups.core.volumes import list_policy_volumes
+from dray.scheduler.features.volumes.core.operations import Kind, describe
+from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.planning.reconcile.data.copies import volume_display_name
+from dray.scheduler.planning.reconcile.data.database_servers import list_server_conflicts
+from dray.scheduler.state.core.ingress.status import format_time
+from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import Problem
+
+BACKUP_GRACE_S: Final = 120.0  # the first retry comes after a minute
+
+WAIT_GRACE_S: Final = 30.0
+HOLD_GRACE_S: Final = 1_800.0  # a large restore may take longer, but its services are down
+RUN_GRACE_S: Final = 86_400.0
+
+
+def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symptom]:
+    """Yield the backups, verifications and expiries that fail or are overdue."""
+    for target in snapshot.backup_targets.values():
+        history = target.cluster_backups
+        last_unix_s = max(target.created_unix_s, history.succeeded_unix_s)
+        delay = _describe_delay(target.spec.cluster_schedule, "", last_unix_s, now_unix_s)
+        for topic, text, cause in (
+            ("cluster backup", "the cluster's backup failed", history.problem or delay),
+            ("expiry", "old backups were not removed", target.expiries.problem),
+        ):
+            if cause:
+                subject, step = f"backup target {target.name}", "dray backup-target ls"
+                problem = Problem("backup", subject, message=f"{text}: {cause}", next_step=step)
+                yield Symptom(topic, BACKUP_GRACE_S, problem)
+    delays = {
+        volume.display_name: _describe_delay(
+            volume.policy.schedule,
+            volume.policy.timezone,
+            max(status.since_unix_s, status.backups.succeeded_unix_s),
+            now_unix_s,
+        )
+        for volume in list_policy_volumes(snapshot)
+        if (status := find_status(snapshot, volume)) is not None
+    }
+    for view in describe_protected_volumes(snapshot, "", {}):
+        name = f"{view.project}/{view.volume}"
+        for topic, text, cause, command in (
+            (
+                "backup",
+                "it is not backed up",
+                view.backups.problem or delays.get(name, ""),
+                "backup",
+            ),
+            ("verification", "its backup is not verified", view.verifications.problem, "verify"),
+            ("backup size", "it may have lost data", view.warning * view.is_suspect, "backups"),
+        ):
+            if cause:
+                step = f"dray volume {command} {name}"
+                problem = Problem("backup", name, view.project, "", "", f"{text}: {cause}", step)
+                yield Symptom(topic, BACKUP_GRACE_S, problem)
+
+
+def _describe_delay(schedule: str, timezone: str, last_unix_s: float, now_unix_s: float) -> str:
+    """Return since when a backup is overdue although none has failed, as when one hangs."""
+    if schedule in ("", ONLY_BY_HAND):
+        return ""
+    try:
+        times = Schedule.parse(expand_shorthand(schedule), timezone)
+    except DrayError:  # this manager lacks the time zone, so its backups follow UTC
+        return timezone and _describe_delay(schedule, "", last_unix_s, now_unix_s)
+    if is_overdue(times, last_unix_s, now_unix_s):
+        return f"no backup has finished since {format_time(last_unix_s)}"
+    return ""
+
+
+def list_replication_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
+    """Yield the volumes that are less protected than they should be; that has lasted already."""
+    for pin in snapshot.volume_pins.values():
+        if pin.replication and pin.replication.problem and pin.project in snapshot.projects:
+            name, step = volume_display_name(snapshot, pin), f"dray volume ls -p {pin.project}"
+            problem = Problem(
+                "replication", name, pin.project, "", "", pin.replication.problem, step
+            )
+            yield Symptom("replication", 0.0, problem)
+
+
+def list_server_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
+    """Yield a symptom for each service that runs a second server on a volume."""
+    conflicts = list_server_conflicts(snapshot, snapshot.services.values(), with_autoscaling=False)
+    for conflict, count in sorted(conflicts.items()):
+        key = conflict.second
+        first, second = (f"{item.project}/{item.service}" for item in (conflict.first, key))
+        if first == second:
+            who, step = f"its {count} replicas", f"dray scale {second}=1"
+        else:
+            who, step = f"it and {first}", f"dray stop {second}, or dray stop {first}"
+        message = f"{who} are database servers on the same files in {conflict.name}: "
+        message += "they can corrupt them"
+        problem = Problem("database", second, key.project, key.service, "", message, step)
+        yield Symptom("database", 0.0, problem)
+
+
+def list_operation_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
+    """Yield the running operations; one becomes a problem sooner if it waits or holds a volume."""
+    for pin in snapshot.volume_pins.values():
+        operation = pin.running_operation
+        # One that has not failed over is a problem of its replication.
+        if operation is None or operation.kind == Kind.FAILOVER:
+            continue
+        name, text = volume_display_name(snapshot, pin), describe(operation)
+        step, topic = f"dray volume cancel {name}", f"operation {operation.operation_id}"
+        if operation.problem:
+            message, grace_s, topic = (
+                f"its operation is stuck: {text}",
+                WAIT_GRACE_S,
+                f"stuck {topic}",
+            )
+        else:
+            message = f"its operation takes long: {text}"
+            grace_s = HOLD_GRACE_S if operation.is_holding else RUN_GRACE_S
+        yield Symptom(topic, grace_s, Problem("volume", name, pin.project, "", "", message, step))

@@ -1,0 +1,274 @@
+"""Decides whether a replica may take over, and builds the pins and the event that record it."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.cluster.replication import PoolSnapshot, ReplicaReport
+from dray.model import JOB_KINDS, EventKind, EventLevel
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core.snapshots import find_replica
+from dray.scheduler.planning.reconcile.data.copies import (
+    current_copy,
+    is_copy_gone,
+    pin_volume_to_node,
+    pinned_node_name,
+)
+from dray.scheduler.planning.replication.drains import explain_anonymous_data, explain_immovable
+from dray.scheduler.planning.replication.groups import (
+    GroupVolume,
+    VolumeGroup,
+    lineage_of,
+    list_group_tasks,
+)
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.remains import (
+    UNFENCED_SILENCE_S,
+    is_host_up,
+    is_unfenced_host_just_silent,
+)
+from dray.scheduler.planning.rollout.advance import ACTIVE_ROLLOUT_STATES
+from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
+from dray.units import format_duration
+
+PROMOTIONS_MAX: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Takeover:
+    """A replica that can become the current copy.
+
+    Attributes:
+        node_id: Its node.
+        snapshot: Its id and age.
+        loss_max_s: It lacks at most this many seconds of writes; None: the old node may still
+            write.
+    """
+
+    node_id: NodeId
+    snapshot: PoolSnapshot
+    loss_max_s: float | None
+
+
+def format_seconds(duration_s: float) -> str:
+    """Return an upper bound in whole seconds, such as "1m5s"."""
+    return format_duration(math.ceil(duration_s))
+
+
+def explain_blocked_failover(view: ReplicationView, group: VolumeGroup) -> str:
+    """Return why no automatic failover is even tried for a lost node; empty: one may be."""
+    if reason := _explain_data_left_behind(view, group):
+        return reason
+    # An expired lease proves nothing here: the process that enforces it may have died too.
+    name = view.name_of(group.node_id)
+    if not is_host_up(view, group):
+        if not is_unfenced_host_just_silent(view, group):
+            return ""
+        return (
+            f"{name} ran without its dray daemon, so it must be silent for "
+            f"{format_duration(UNFENCED_SILENCE_S)} to count as switched off"
+        )
+    return (
+        f"{name} is still up without its dray daemon, and nothing proves that its services have "
+        f"stopped writing; start dray on {name} or switch it off, or stop its containers and run "
+        f"`dray volume recover {group.volumes[0].display_name}`"
+    )
+
+
+def _explain_data_left_behind(view: ReplicationView, group: VolumeGroup) -> str:
+    return explain_immovable(group) if group.other_data else explain_anonymous_data(group, view)
+
+
+def explain_busy(view: ReplicationView, group: VolumeGroup) -> str:
+    """Return the work that would fail if a group's tasks were stopped now; empty: there is none."""
+    if any(volume.pin.is_reverting for volume in group.volumes):
+        return "its data is being reverted"
+    for task in list_group_tasks(view.snapshot, group):
+        key = task.slot.service_key
+        if key in group.services and group.services[key].mode.kind in JOB_KINDS:
+            return f"the job {key.project}/{key.service} is running"
+    for key in group.services:
+        rollout = view.snapshot.rollouts.get(key)
+        if rollout is not None and rollout.state in ACTIVE_ROLLOUT_STATES:
+            return f"{key.project}/{key.service} is being updated"
+    return ""
+
+
+def find_rebalancing_target(view: ReplicationView, group: VolumeGroup) -> NodeId | None:
+    """Return the node that rebalancing wants a group moved to; None: it may stay."""
+    run = view.snapshot.moves.run if view.snapshot.moves else None
+    for move in run.moves if run else ():
+        is_pending = move.is_with_data and not move.has_data_arrived
+        if is_pending and move.slot.service_key in group.services:
+            return move.to_node if move.from_node == group.node_id else None
+    return None
+
+
+def is_copy_lost(view: ReplicationView, group: VolumeGroup) -> bool:
+    """Return whether a group's node is lost, or reports that one of the volumes is gone."""
+    snapshot, nodes = view.snapshot, view.observed.nodes
+    return view.is_lost(group.node_id) or any(
+        is_copy_gone(snapshot, nodes, volume.pin.volume, current_copy(snapshot, volume.pin))
+        for volume in group.volumes
+    )
+
+
+def is_failover_due(view: ReplicationView, group: VolumeGroup) -> bool:
+    """Return whether a running service waits for a lost node, beyond every failover delay."""
+    running = group.running_services.values()
+    if not group.loss_max_s or not running or not view.is_lost(group.node_id):
+        return False
+    if explain_blocked_failover(view, group):
+        return False
+    if group.node_id not in view.snapshot.nodes:
+        return True
+    is_zone_cut_off = bool(view.observed.nodes[group.node_id].cut_off_zone)
+    delay_s = max(
+        view.snapshot.cluster.choose_failover_delay_s(
+            spec.dray.failover_delay_s, is_zone_cut_off=is_zone_cut_off
+        )
+        for spec in running
+    )
+    return view.seconds_in_condition(group.node_id) >= delay_s
+
+
+def choose_takeover(
+    view: ReplicationView,
+    group: VolumeGroup,
+    node_ids: Sequence[NodeId],
+    reports: Mapping[NodeId, ReplicaReport],
+    stopped_s: float | None,
+) -> Takeover | str:
+    """Return the newest replica on a node that can run the services, or why there is none.
+
+    Args:
+        view: The cluster.
+        group: The group.
+        node_ids: The nodes that were asked.
+        reports: What they have. They were asked after `stopped_s` was measured, so that the time
+            in between adds to the loss.
+        stopped_s: For how long the leases have forbidden writes; None: they have not.
+    """
+    if reason := _explain_data_left_behind(view, group):
+        return reason
+    # A volume that is yet to be converted back still has its replicas.
+    if not all(volume.state.is_pooled for volume in group.volumes):
+        return explain_immovable(group) or "it has no replica"
+    stopped_s = _limit_stopped_s(view, group, stopped_s)
+    takeovers, reasons = [], []
+    for node_id, report in reports.items():
+        replica = find_replica(group.volumes, report)
+        if replica is None:
+            reasons.append(f"{view.name_of(node_id)} has no complete replica")
+        elif reason := view.explain_unsuitable(group, node_id):
+            reasons.append(reason)
+        else:
+            loss_max_s = None if stopped_s is None else max(0.0, replica.age_s - stopped_s)
+            takeovers.append(Takeover(node_id, replica, loss_max_s))
+    if takeovers:
+        return min(takeovers, key=lambda takeover: takeover.snapshot.age_s)
+    reasons += [
+        f"{view.name_of(node)} does not respond" for node in node_ids if node not in reports
+    ]
+    return "; ".join(reasons) or "it has no replica"
+
+
+def _limit_stopped_s(
+    view: ReplicationView, group: VolumeGroup, stopped_s: float | None
+) -> float | None:
+    """Return for how long nothing has written: a host whose fence died wrote while it was up."""
+    if stopped_s is None or is_host_up(view, group):
+        return None
+    node = view.observed.nodes.get(group.node_id)
+    if node is None or not node.host_silent_since_unix_s:
+        return stopped_s
+    return min(stopped_s, view.now_unix_s - node.host_silent_since_unix_s)
+
+
+def explain_excess_loss(view: ReplicationView, group: VolumeGroup, takeover: Takeover) -> str:
+    """Return why a replica is too old for an automatic failover; empty: it is not."""
+    if takeover.loss_max_s is None:
+        return f"nothing proves that {view.name_of(group.node_id)} has stopped writing"
+    if takeover.loss_max_s <= group.loss_max_s:
+        return ""
+    return (
+        f"the replica on {view.name_of(takeover.node_id)} may lack "
+        f"{format_seconds(takeover.loss_max_s)} of writes, and volume_loss is "
+        f"{format_duration(group.loss_max_s)}"
+    )
+
+
+def promote_volumes(
+    view: ReplicationView, group: VolumeGroup, takeover: Takeover
+) -> list[GroupVolume]:
+    """Return the volumes with the pins of the replica; their old node becomes a holder."""
+    others = tuple(node for node in (group.node_id, *group.holders) if node != takeover.node_id)
+    promoted = []
+    for volume in group.volumes:
+        old, snapshot_id = volume.pin, takeover.snapshot.snapshot_id
+        promotion = ReplicaPromotion(
+            old.generation, lineage_of(old), snapshot_id, volume.state.leases
+        )
+        pin = pin_volume_to_node(
+            view.snapshot, volume.key, takeover.node_id, view.now_unix_s, is_made=True
+        )
+        stale = {copy.generation for copy in pin.stale_copies}
+        promotions = tuple(
+            item if item.generation in stale else replace(item, leases=())
+            for item in (*volume.state.promotions, promotion)[-PROMOTIONS_MAX:]
+        )
+        state = VolumeReplication(is_pooled=True, holders=others, promotions=promotions)
+        promoted.append(GroupVolume(volume.spec, replace(pin, replication=state)))
+    return promoted
+
+
+def describe_failover(
+    view: ReplicationView, group: VolumeGroup, takeover: Takeover, by: str
+) -> list[EventDraft]:
+    """Return the events of a failover, which state the loss."""
+    old, new = pinned_node_name(view.snapshot, group.volumes[0].pin), view.name_of(takeover.node_id)
+    if takeover.loss_max_s is None:
+        loss = f"the writes of the last {format_seconds(takeover.snapshot.age_s)} are lost"
+    else:
+        loss = f"at most {format_seconds(takeover.loss_max_s)} of writes are lost"
+    text = f"failed over from {old} to {new}; {loss}"
+    return _describe(group, EventLevel.WARNING, text, "volume failed over", by)
+
+
+def describe_move(
+    view: ReplicationView, group: VolumeGroup, node_id: NodeId, by: str
+) -> list[EventDraft]:
+    """Return the events of a planned move."""
+    text = f"moved from {view.name_of(group.node_id)} to {view.name_of(node_id)}, without loss"
+    return _describe(group, EventLevel.INFO, text, "volume moved", by)
+
+
+def describe_kept(
+    view: ReplicationView, project: str, node_id: NodeId, keys: Iterable[str]
+) -> list[EventDraft]:
+    """Return an event for each volume in which a node has kept replaced data."""
+    return [
+        EventDraft(
+            EventKind.VOLUME,
+            EventLevel.WARNING,
+            name,
+            f"{view.name_of(node_id)} had data that the current copy may lack; it is kept as "
+            f"volume {name} until `dray volume rm {name}`",
+            "volume data kept",
+        )
+        for name in (f"{project}/{key}" for key in keys)
+    ]
+
+
+def _describe(
+    group: VolumeGroup, level: EventLevel, text: str, reason: str, by: str
+) -> list[EventDraft]:
+    names = (volume.display_name for volume in group.volumes)
+    return [
+        EventDraft(EventKind.VOLUME, level, name, f"volume {name} {text}", reason, by=by)
+        for name in names
+    ]

@@ -1,0 +1,227 @@
+"""Handles the RPCs that back up, list, restore and verify the backups of volumes."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from itertools import islice
+from typing import Any, Final
+
+from dray.access.identity import parse_user_name
+from dray.api.v1 import cluster_pb2
+from dray.convert import PAGE_ITEMS_MAX, from_proto
+from dray.convert.fields import LIST_ITEMS_MAX
+from dray.errors import InvalidRequest, PermissionDenied, Unavailable
+from dray.names import check_project_name
+from dray.scheduler.access.core.permissions import may_change
+from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.ownership.names import NameOwnership
+from dray.scheduler.commands.writer import request_id_of
+from dray.scheduler.features.volumes.backups.core import catalog, restore_plan
+from dray.scheduler.features.volumes.backups.core.status import describe_protected_volumes
+from dray.scheduler.features.volumes.backups.core.targets import find_target
+from dray.scheduler.features.volumes.backups.core.volumes import (
+    PolicyVolume,
+    find_policy_volume,
+    list_saved_together,
+    refuse_if_per_replica,
+    require_pin,
+)
+from dray.scheduler.features.volumes.backups.operations import BackupOperations
+from dray.scheduler.features.volumes.core.operations import Kind
+from dray.scheduler.features.volumes.core.recovery import lost_volume_warnings
+from dray.scheduler.features.volumes.handlers.calls import OperationCalls, draft_operation
+from dray.scheduler.features.volumes.handlers.streaming import Emit
+from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.state.environment import HandlerResult, StateProvider
+from dray.scheduler.store.core.backup_records import BackupTargetRecord
+from dray.scheduler.store.core.operation_records import VolumeOperation
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import (
+    BackupSelection,
+    BackUpVolumeResponse,
+    ListBackupsResponse,
+    ListProtectedVolumesResponse,
+    ResponseHeader,
+    RestoreVolumeResponse,
+    VerifyBackupResponse,
+)
+
+__all__ = ["VolumeBackupHandlers", "find_permitted_volume"]
+
+_NAME_CHARS_MAX: Final = 1_024
+
+
+class VolumeBackupHandlers:
+    """One scheduler's API for the backups of volumes."""
+
+    def __init__(
+        self, operations: BackupOperations, states: StateProvider, calls: OperationCalls
+    ) -> None:
+        """Store the dependencies."""
+        self._operations = operations
+        self._states = states
+        self._calls = calls
+
+    async def list_protected(
+        self, request: cluster_pb2.ListProtectedVolumesRequest
+    ) -> HandlerResult:
+        """List the volumes that have a policy."""
+        state, leader = self._states.current(), self._calls.last_leader
+        running = {
+            key: progress
+            for key, pin in state.snapshot.volume_pins.items()
+            if (operation := pin.running_operation) and operation.backup
+            if leader and (progress := leader.runner.find_progress(pin))
+        }
+        volumes = describe_protected_volumes(state.snapshot, request.project, running)
+        listed = tuple(islice(volumes, LIST_ITEMS_MAX))
+        return HandlerResult(ListProtectedVolumesResponse(volumes=listed), state)
+
+    async def list_backups(self, request: cluster_pb2.ListBackupsRequest, emit: Emit) -> None:
+        """List the backups of a volume, or of all volumes of a project."""
+        snapshot, project = self._states.current().snapshot, check_project_name(request.project)
+        volume = self._find_volume(request, project, request.volume) if request.volume else None
+        record = snapshot.projects.get(project)
+        policies = [volume.policy] if volume else record.spec.backups if record else ()
+        names = [request.target] if request.target else sorted({item.target for item in policies})
+        for name in names or [""]:
+            target = find_target(snapshot, name)
+            preferred = volume.pin.node_id if volume and volume.pin else None
+            nodes = self._operations.repositories.rank_nodes(target.spec.url, preferred)
+            items = await self._operations.list_project_snapshots(target, project, nodes)
+            listed = (
+                catalog.describe_snapshot(item, target.name, snapshot.cluster) for item in items
+            )
+            backups = [item for item in listed if volume is None or item.volume == volume.label]
+            for first in range(0, len(backups), PAGE_ITEMS_MAX):
+                emit(ListBackupsResponse(backups=tuple(backups[first : first + PAGE_ITEMS_MAX])))
+
+    async def back_up(self, request: cluster_pb2.BackUpVolumeRequest, emit: Emit) -> None:
+        """Back up a volume now."""
+        volume = self._find_volume(request, request.project, request.volume)
+        selection = BackupSelection(target=self._find_target(volume, request.target).name)
+        intent = VolumeOperation(
+            kind=Kind.BACKUP,
+            label=volume.label,
+            backup=selection,
+            accepts_size=request.accepts_size,
+        )
+        keys = list_saved_together(self._states.current().snapshot, volume)
+        await self._calls.watch(
+            volume.key,
+            await self._calls.start(request, keys, intent),
+            lambda progress: emit(BackUpVolumeResponse(progress=progress)),
+            lambda saved: emit(BackUpVolumeResponse(saved=saved)),
+        )
+
+    async def verify(self, request: cluster_pb2.VerifyBackupRequest, emit: Emit) -> None:
+        """Run a service's health check on a backup."""
+        volume = self._find_volume(request, request.project, request.volume)
+        selection = from_proto(request.selection, BackupSelection, name="selection")
+        selection = replace(selection, target=self._find_target(volume, selection.target).name)
+        require_pin(volume)
+        intent = VolumeOperation(kind=Kind.VERIFY, label=volume.label, backup=selection)
+        operation_id = await self._calls.start(request, [volume.key], intent)
+        report = self._calls.leader.runner.report_of(operation_id)
+        await self._calls.watch(
+            volume.key, operation_id, lambda progress: emit(VerifyBackupResponse(progress=progress))
+        )
+        if report.verified is None:
+            raise Unavailable("another leader has verified the backup", hint="see `dray volume ls`")
+        emit(VerifyBackupResponse(backup=report.verified[0], summary=report.verified[1]))
+
+    async def restore(self, request: cluster_pb2.RestoreVolumeRequest, emit: Emit) -> None:
+        """Restore a volume on a node, and make that copy the current one."""
+        calls, volume = self._calls, self._find_volume(request, request.project, request.volume)
+        emit(await calls.find_earlier_reply(request) or await self._store_restore(request, volume))
+        if request.write.dry_run:
+            return
+        await calls.watch(
+            volume.key,
+            request_id_of(request.write),
+            lambda progress: emit(RestoreVolumeResponse(progress=progress)),
+            lambda saved: emit(RestoreVolumeResponse(saved=saved)),
+        )
+        view = calls.leader.term.view()
+        warnings = tuple(lost_volume_warnings(view.snapshot, view.observed.nodes, request.project))
+        emit(RestoreVolumeResponse(ResponseHeader(warnings=warnings)))
+
+    async def _store_restore(
+        self, request: cluster_pb2.RestoreVolumeRequest, volume: PolicyVolume
+    ) -> RestoreVolumeResponse:
+        """Choose the node and the backup, and store the operation; return its plan."""
+        snapshot, user = self._states.current().snapshot, parse_user_name(request.header.caller)
+        source_project = request.source_project or request.project
+        if user and (
+            user not in snapshot.users or not may_change(snapshot.users[user], source_project)
+        ):
+            raise PermissionDenied(f"{user} may not read the backups of {source_project[:100]}")
+        source = self._find_volume(request, source_project, request.source_volume or request.volume)
+        is_tenant = find_tenant(snapshot, user) is not None
+        restore_plan.describe_destination(snapshot, volume, may_be_undeclared=not is_tenant)
+        nodes = self._operations.repositories.observe_nodes()
+        node = restore_plan.choose_restore_node(snapshot, nodes, volume, request.node)
+        restore_plan.refuse_if_in_use(snapshot, nodes, volume.key)
+        selection = from_proto(request.selection, BackupSelection, name="selection")
+        target = self._find_target(source, selection.target)
+        snapshots = await self._operations.list_project_snapshots(target, source_project, [node])
+        chosen = catalog.select_backup(snapshots, source, selection, snapshot.cluster)
+        intent = VolumeOperation(
+            kind=Kind.RESTORE,
+            node_id=node.node_id,
+            label=volume.label,
+            source=source.display_name,
+            backup=BackupSelection(chosen.snapshot_id, chosen.unix_s, target.name),
+            discards_old_data=request.discards_old_data,
+        )
+        pin = volume.pin
+        plan = RestoreVolumeResponse(
+            backup=catalog.describe_snapshot(chosen, target.name, snapshot.cluster),
+            node=node.name,
+            previous_node=pinned_node_name(snapshot, pin) if pin else "",
+            is_previous_node_lost=pin is not None and is_node_lost(snapshot, nodes, pin.node_id),
+        )
+
+        def draft(view: ReplicationView, call: WriteContext) -> Draft:
+            made = draft_operation(view.snapshot, [volume.key], intent, plan, call)
+            restore_plan.refuse_if_in_use(view.snapshot, view.observed.nodes, volume.key)
+            return made
+
+        reply: RestoreVolumeResponse = await self._calls.store(request, draft)
+        return reply
+
+    def _find_volume(self, request: Any, project: str, name: str) -> PolicyVolume:
+        user = parse_user_name(request.header.caller)
+        return find_permitted_volume(self._states.current().snapshot, user, project, name)
+
+    def _find_target(self, volume: PolicyVolume, name: str) -> BackupTargetRecord:
+        snapshot, name = self._states.current().snapshot, name or volume.policy.target
+        if not name and len(snapshot.backup_targets) > 1:
+            raise InvalidRequest(
+                f"{volume.display_name} has no backup policy, and there are several backup targets",
+                hint="check its name in `dray volume ls`, or name one of: "
+                + ", ".join(sorted(snapshot.backup_targets)),
+            )
+        return find_target(snapshot, name)
+
+
+def find_permitted_volume(snapshot: Snapshot, user: str, project: str, name: str) -> PolicyVolume:
+    """Return a volume that a user may read and write.
+
+    Raises:
+        DrayError: It is another project's, or more than a tenant may use.
+    """
+    if not 0 < len(name) <= _NAME_CHARS_MAX or not name.isprintable():
+        raise InvalidRequest("the volume needs a valid name", context={"field": "volume"})
+    volume = find_policy_volume(snapshot, check_project_name(project), name)
+    is_path = volume.key.volume.startswith("/")
+    if (tenant := find_tenant(snapshot, user)) is not None:
+        if is_path:
+            raise PermissionDenied("a tenant cannot back up or restore a node's directory")
+        TenantPolicy(snapshot, tenant, project).check_volume(volume.key.volume)
+    if not is_path:
+        NameOwnership(snapshot, project, user).check_volume_write(volume.key.volume)
+    refuse_if_per_replica(snapshot, volume)
+    return volume

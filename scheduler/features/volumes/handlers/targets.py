@@ -1,0 +1,116 @@
+"""Handles the RPCs of backup targets."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dray.api.v1 import cluster_pb2
+from dray.cluster.backup_jobs import BackupJob, BackupReport, RepositorySetup
+from dray.convert import from_proto, refuse_unknown_fields, to_bytes
+from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
+from dray.model import NodeRecord
+from dray.names import RequestId
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.writer import WriteHandlers
+from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
+from dray.scheduler.features.volumes.backups.core import targets
+from dray.scheduler.features.volumes.backups.core.status import describe_targets
+from dray.scheduler.features.volumes.backups.operations import BackupOperations
+from dray.scheduler.features.volumes.handlers.streaming import Emit
+from dray.scheduler.state.environment import HandlerResult, StateProvider
+from dray.scheduler.store.core.backup_records import BackupTargetRecord
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import (
+    BackUpClusterResponse,
+    BackupCredentials,
+    BackupTargetSpec,
+    ListBackupTargetsResponse,
+    SetBackupTargetResponse,
+)
+
+__all__ = ["TargetHandlers"]
+
+_CREDENTIALS_BYTES_MAX: Final = 65_536
+
+
+class TargetHandlers:
+    """One scheduler's API for backup targets."""
+
+    def __init__(
+        self,
+        operations: BackupOperations,
+        cluster: ClusterStateBackups,
+        states: StateProvider,
+        writes: WriteHandlers,
+    ) -> None:
+        """Store the dependencies."""
+        self._operations = operations
+        self._cluster = cluster
+        self._states = states
+        self._writes = writes
+
+    async def set_target(self, request: cluster_pb2.SetBackupTargetRequest, emit: Emit) -> None:
+        """Create or open a repository, and only then store its target."""
+        if request.credentials.ByteSize() > _CREDENTIALS_BYTES_MAX:
+            raise InvalidRequest(f"the credentials exceed {_CREDENTIALS_BYTES_MAX:,} bytes")
+        refuse_unknown_fields(request.spec, name="spec")
+        refuse_unknown_fields(request.credentials, name="credentials")
+        spec = from_proto(request.spec, BackupTargetSpec, name="spec")
+        credentials = from_proto(request.credentials, BackupCredentials, name="credentials")
+        environment, repositories = self._operations.environment, self._operations.repositories
+        if spec.cluster_schedule and not environment.has_managed_etcd:
+            raise FailedPrecondition(
+                "the state of this cluster is in an external etcd, which dray does not back up",
+                hint="pass --no-cluster-backup, and use etcd's snapshots",
+            )
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            targets.check_target(snapshot, request.name, spec, credentials)
+            record = BackupTargetRecord(request.name, spec, to_bytes(credentials))
+            sealed = environment.sealer.seal_backup_target(record)
+            return targets.set_target(snapshot, sealed, call, may_replace=request.replace)
+
+        # A refused target must not leave a repository behind.
+        draft(self._states.current().snapshot, WriteContext(RequestId(environment.ids.new()), 0.0))
+        reports: list[BackupReport] = []
+        if not request.write.dry_run:
+            setup = RepositorySetup(await repositories.derive_node_password(credentials.passphrase))
+            await repositories.run(
+                self._choose_setup_node(spec.url),
+                BackupJob(spec.url, credentials, setup=setup),
+                lambda progress: emit(SetBackupTargetResponse(progress=progress)),
+                reports.append,
+            )
+        await self._writes.commit_or_dry_run(request, draft)
+        emit(SetBackupTargetResponse(summary=reports[-1].summary if reports else "not opened"))
+
+    def _choose_setup_node(self, url: str) -> NodeRecord:
+        """Return a manager: it gets the passphrase, which opens the keys of the cluster."""
+        nodes = self._operations.repositories.rank_nodes(url)
+        if self._operations.environment.has_managed_etcd:
+            nodes = [node for node in nodes if node.is_manager]
+        if not nodes:
+            raise Unavailable("no manager's node daemon is ready", hint="see `dray node ls`")
+        return nodes[0]
+
+    async def list_targets(self, _: cluster_pb2.ListBackupTargetsRequest) -> HandlerResult:
+        """List the targets."""
+        state = self._states.current()
+        listed = tuple(describe_targets(state.snapshot))
+        return HandlerResult(ListBackupTargetsResponse(targets=listed), state)
+
+    async def remove_target(self, request: cluster_pb2.RemoveBackupTargetRequest) -> HandlerResult:
+        """Remove a target."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return targets.remove_target(snapshot, request.name, call, force=request.force)
+
+        return await self._writes.commit_or_dry_run(request, draft)
+
+    async def back_up_cluster(self, request: cluster_pb2.BackUpClusterRequest, emit: Emit) -> None:
+        """Save the cluster's state now."""
+        saved = await self._cluster.back_up(
+            targets.find_target(self._states.current().snapshot, request.target),
+            lambda progress: emit(BackUpClusterResponse(progress=progress)),
+        )
+        emit(BackUpClusterResponse(saved=saved))

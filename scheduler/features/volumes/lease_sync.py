@@ -1,0 +1,195 @@
+"""Keeps the nodes' write leases as the store has them, and revokes those of a lost node."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from dray.cluster.replication import (
+    REVOCATION_SILENCE_S,
+    LeaseAssignment,
+    LeaseState,
+    ReplicaAction,
+    ReplicaCommand,
+)
+from dray.errors import DrayError
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core.leases import (
+    WitnessReports,
+    build_assignments,
+    with_acquired,
+)
+from dray.scheduler.features.volumes.term import Change, Term
+from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.remains import with_remains
+
+__all__ = ["LeaseSync"]
+
+POLL_INTERVAL_S: Final = (
+    15.0  # of a node with leases; a blocked port shows in its witnesses' reports
+)
+ACQUIRE_POLL_INTERVAL_S: Final = 1.0
+RETRY_INTERVAL_S: Final = 2.0
+UNREACHABLE_TTL_S: Final = 300.0  # then a witness that got no renewals is tried again
+_COMMAND_TIMEOUT_S: Final = 5.0
+
+
+@dataclass(slots=True)
+class _NodeLeases:
+    """What a node was last told: its boot number and leases."""
+
+    lock: asyncio.Lock = field(default_factory=asyncio.Lock)
+    sent: tuple[int, LeaseAssignment] | None = None
+    due_at_s: float = 0.0
+    error: str = ""
+
+
+class LeaseSync:
+    """The leases of all nodes, during one term."""
+
+    def __init__(self, term: Term) -> None:
+        """Start without knowing what any node has."""
+        self._term = term
+        self._nodes: defaultdict[NodeId, _NodeLeases] = defaultdict(_NodeLeases)
+        self._assignments: dict[NodeId, LeaseAssignment] = {}
+        self._assignments_pins: object = None
+        self._unreachable_until_s: dict[tuple[NodeId, NodeId], float] = {}
+
+    def error_of(self, node_id: NodeId) -> str:
+        """Return why a node did not accept its leases; empty: it did."""
+        return self._nodes[node_id].error
+
+    def list_unreachable(self, node_id: NodeId) -> list[NodeId]:
+        """Return the nodes that a node's renewals did not reach, or that cannot be witnesses."""
+        now_s = self._term.clock.monotonic_s()
+        return [
+            witness
+            for (writer, witness), until_s in self._unreachable_until_s.items()
+            if writer in (node_id, witness) and now_s < until_s
+        ]
+
+    def list_due_nodes(
+        self, view: ReplicationView, node_ids: Collection[NodeId]
+    ) -> Iterator[NodeId]:
+        """Yield those of the nodes that `sync` should be called for."""
+        assignments, now_s = self._build_assignments(view), self._term.clock.monotonic_s()
+        outdated = {node for group in self._list_outdated(view) for node in _list_nodes(group)}
+        for node_id in node_ids:
+            state, wanted = self._nodes[node_id], assignments.get(node_id, LeaseAssignment())
+            if (
+                node_id in outdated
+                or state.sent != (view.boot_number_of(node_id), wanted)
+                or (now_s >= state.due_at_s and (state.error or wanted.held or wanted.witnessed))
+            ):
+                yield node_id
+
+    async def sync(self, node_id: NodeId) -> None:
+        """Send a node its leases, and store which of them it enforces, and what they miss."""
+        term = self._term
+        for group in self._list_outdated(term.view()):
+            if node_id in _list_nodes(group):
+                with contextlib.suppress(DrayError):  # it stays due
+                    await term.commit(group, _record_remains)
+        states = await self._assign(node_id, ())
+        view = term.view()
+        acquired = {lease_id for lease_id, state in states.items() if state.is_acquired}
+        for group in term.list_groups(view.snapshot):
+            if group.node_id != node_id:
+                self._note_silence(view, group, node_id, states)
+            elif any(
+                with_acquired(v.state.leases, acquired) != v.state.leases for v in group.volumes
+            ):
+                await term.update(
+                    group,
+                    lambda v: replace(v.state, leases=with_acquired(v.state.leases, acquired)),
+                )
+
+    async def ask_witnesses(self, group: VolumeGroup, *, revoke: bool) -> WitnessReports:
+        """Return the reports of a group's witnesses; with `revoke`, after asking for that."""
+        leases = [lease for volume in group.volumes for lease in volume.state.leases]
+        to_revoke = tuple(lease.lease_id for lease in leases if revoke)
+        witnesses = sorted({node_id for lease in leases for node_id in lease.witnesses})
+        reports: dict[NodeId, dict[str, LeaseState]] = {}
+
+        async def ask(node_id: NodeId) -> None:
+            with contextlib.suppress(DrayError):
+                reports[node_id] = await self._assign(node_id, to_revoke)
+
+        await asyncio.gather(*map(ask, filter(self._term.view().is_connected, witnesses)))
+        return reports
+
+    def _list_outdated(self, view: ReplicationView) -> list[VolumeGroup]:
+        """Return the groups whose stored state lacks what is known of their node's remains."""
+        return [
+            group
+            for group in self._term.list_groups(view.snapshot)
+            if any(with_remains(view, group, v.state) != v.state for v in group.volumes)
+        ]
+
+    async def _assign(self, node_id: NodeId, to_revoke: tuple[str, ...]) -> dict[str, LeaseState]:
+        term, state = self._term, self._nodes[node_id]
+        async with state.lock:
+            view = term.view()
+            wanted = self._build_assignments(view).get(node_id, LeaseAssignment())
+            state.sent = (view.boot_number_of(node_id), wanted)
+            assignment = replace(
+                wanted,
+                epoch=term.epoch_number,
+                revision=view.snapshot.revision,
+                to_revoke=to_revoke,
+            )
+            command = ReplicaCommand(ReplicaAction.ASSIGN_LEASES, leases=assignment)
+            try:
+                report = await term.execute(node_id, command, _COMMAND_TIMEOUT_S)
+            except DrayError as error:
+                now_s, has_leases = term.clock.monotonic_s(), wanted.held or wanted.witnessed
+                delay_s = RETRY_INTERVAL_S if has_leases or error.retryable else UNREACHABLE_TTL_S
+                state.error, state.due_at_s = str(error), now_s + delay_s
+                if wanted.witnessed and not error.retryable:
+                    self._unreachable_until_s[node_id, node_id] = now_s + UNREACHABLE_TTL_S
+                raise
+        is_acquiring = any(not held.leases[-1].is_acquired for held in wanted.held)
+        delay_s = ACQUIRE_POLL_INTERVAL_S if is_acquiring else POLL_INTERVAL_S
+        state.error, state.due_at_s = "", term.clock.monotonic_s() + delay_s
+        return {item.lease_id: item for item in report.leases}
+
+    def _note_silence(
+        self,
+        view: ReplicationView,
+        group: VolumeGroup,
+        witness: NodeId,
+        states: dict[str, LeaseState],
+    ) -> None:
+        """Avoid a witness that has not heard from a node which has been connected all the time."""
+        writer = group.node_id
+        if (
+            not view.is_connected(writer)
+            or view.seconds_in_condition(writer) < REVOCATION_SILENCE_S
+        ):
+            return
+        for lease in group.volumes[0].state.leases[-1:]:
+            state = states.get(lease.lease_id)
+            if state and not lease.is_revoked and state.silent_s >= REVOCATION_SILENCE_S:
+                until_s = self._term.clock.monotonic_s() + UNREACHABLE_TTL_S
+                self._unreachable_until_s[writer, witness] = until_s
+
+    def _build_assignments(self, view: ReplicationView) -> dict[NodeId, LeaseAssignment]:
+        if view.snapshot.volume_pins is not self._assignments_pins:
+            self._assignments_pins = view.snapshot.volume_pins
+            self._assignments = build_assignments(view.snapshot)
+        return self._assignments
+
+
+def _list_nodes(group: VolumeGroup) -> set[NodeId]:
+    """Return a group's node, and its witnesses, which stand in for it while it is down."""
+    leases = (lease for volume in group.volumes for lease in volume.state.leases)
+    return {group.node_id, *(node_id for lease in leases for node_id in lease.witnesses)}
+
+
+def _record_remains(view: ReplicationView, group: VolumeGroup) -> Change:
+    return [v.with_state(with_remains(view, group, v.state)) for v in group.volumes], ()

@@ -1,0 +1,361 @@
+"""Keeps volumes replicated during one term, and stores the operations that are due."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections import Counter
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from dray.clock import sleep_in_step
+from dray.errors import DrayError
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core import leases, promotion
+from dray.scheduler.features.volumes.core.conversions import explain_failed_conversion, may_convert
+from dray.scheduler.features.volumes.core.facts import key_of
+from dray.scheduler.features.volumes.core.health import (
+    GRACE_S,
+    GroupHealth,
+    HolderHealth,
+    ImageCheck,
+    describe_problem_change,
+    find_problem,
+)
+from dray.scheduler.features.volumes.core.holders import choose_holders
+from dray.scheduler.features.volumes.core.intents import choose_destination
+from dray.scheduler.features.volumes.core.operations import (
+    READING_KINDS,
+    Kind,
+    Postponed,
+    VolumeBusy,
+    raise_if_failed,
+)
+from dray.scheduler.features.volumes.lease_sync import LeaseSync
+from dray.scheduler.features.volumes.node_cleanup import NodeCleanup
+from dray.scheduler.features.volumes.rounds import find_due_time, run_round
+from dray.scheduler.features.volumes.runner import Runner
+from dray.scheduler.features.volumes.steps.replicas import inspect_replicas
+from dray.scheduler.features.volumes.term import Change
+from dray.scheduler.planning.replication.groups import ServiceImage, VolumeGroup, list_group_images
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.operation_records import VolumeOperation
+
+__all__ = ["ReplicationLoop"]
+
+POLL_INTERVAL_S: Final = 0.5
+IDLE_POLL_INTERVAL_S: Final = 2.0  # while the cluster has no replicated volume
+RECONNECT_GRACE_S: Final = 5.0  # of a term: until then, a silent witness or holder is not replaced
+RETRY_INTERVAL_S: Final = 5.0
+RETRY_AFTER_STOP_MIN_S: Final = 60.0  # of an operation that failed after it had stopped services
+RETRY_AFTER_STOP_MAX_S: Final = 3_600.0
+REFUSALS_UNTIL_REPLACED: Final = 4
+IMAGE_CHECK_INTERVAL_S: Final = 900.0  # a user may have pruned the holder's images
+IMAGE_RETRY_INTERVAL_MAX_S: Final = 300.0
+# Of each kind at once; they bound the leader's relays, and those of one node.
+_RUNNING_MAX: Final = {
+    "round": 24,
+    "leases": 16,
+    "clean-up": 4,
+    "images": 4,
+    "ages": 16,
+    "state": 16,
+    "urgent": 32,
+    "operation": 32,
+}
+
+
+class ReplicationLoop:
+    """The replication of one term."""
+
+    def __init__(self, runner: Runner, lease_sync: LeaseSync) -> None:
+        """Store the dependencies."""
+        self._runner = runner
+        self._term = term = runner.term
+        self._clock = term.clock
+        self._began_s = term.clock.monotonic_s()
+        self._lease_sync = lease_sync
+        self._cleanup = NodeCleanup(term)
+        self._running: dict[tuple[str, Hashable], asyncio.Task[None]] = {}
+        self._has_seen_groups = False
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        try:
+            while True:
+                interval_s = POLL_INTERVAL_S if self._has_seen_groups else IDLE_POLL_INTERVAL_S
+                with contextlib.suppress(DrayError):  # the mirror resyncs, or the term ends
+                    self._poll(self._term.view())
+                await sleep_in_step(self._clock, interval_s)
+        finally:
+            tasks = list(self._running.values())
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _start(self, kind: str, subject: Hashable, work: Callable[[], Awaitable[object]]) -> None:
+        """Start a piece of work, unless it runs already, or too many of its kind do."""
+        key = (kind, subject)
+        if (
+            key not in self._running
+            and sum(k == kind for k, _ in self._running) < _RUNNING_MAX[kind]
+        ):
+            task = asyncio.create_task(self._execute(key, work), name=f"replication {kind}")
+            self._running[key] = task
+            task.add_done_callback(lambda _: self._running.pop(key))
+
+    async def _execute(
+        self, key: tuple[str, Hashable], work: Callable[[], Awaitable[object]]
+    ) -> None:
+        log = self._term.environment.log
+        try:
+            await work()
+        except DrayError as error:  # it is retried, and a lasting failure becomes a problem
+            log.info("replication step failed", step=key[0], subject=str(key[1]), error=str(error))
+        except Exception as error:
+            log.error("replication step crashed", step=key[0], subject=str(key[1]), exc_info=error)
+            await self._clock.sleep(RETRY_INTERVAL_S)
+
+    def _poll(self, view: ReplicationView) -> None:
+        groups = self._term.list_groups(view.snapshot)
+        self._has_seen_groups |= bool(groups)
+        self._term.forget_other_groups(groups)
+        self._poll_nodes(view)
+        load = Counter(node_id for group in groups for node_id in group.holders)
+        for group in groups:
+            changed, events = self._plan_state(view, group, load)
+            if events or changed != list(group.volumes):
+                build = partial(self._plan_state, load=load)
+                self._start("state", group.key, partial(self._term.commit, group, build))
+            self._start_operation(view, group)
+            self._start_image_checks(view, group)
+            self._start_age_check(view, group)
+        self._start_rounds(view, groups)
+
+    def _poll_nodes(self, view: ReplicationView) -> None:
+        """Visit the nodes that may have leases or replicas, also from before this term."""
+        pins = view.snapshot.volume_pins.values()
+        if not self._has_seen_groups and not any(pin.replication for pin in pins):
+            return
+        node_ids = list(filter(view.is_connected, view.snapshot.nodes))
+        for node_id in self._lease_sync.list_due_nodes(view, node_ids):
+            self._start("leases", node_id, partial(self._lease_sync.sync, node_id))
+        for node_id in self._cleanup.list_due_nodes(view, node_ids):
+            self._start("clean-up", node_id, partial(self._cleanup.clean_up, node_id))
+
+    # ---- holders, leases and problems
+
+    def _plan_state(
+        self, view: ReplicationView, group: VolumeGroup, load: Counter[NodeId]
+    ) -> Change:
+        """Return a group's volumes with the state that they should have now."""
+        health, now_s = self._term.health_of(group), self._clock.monotonic_s()
+        running = _find_operation(group)
+        is_claimed = running is not None and running.kind not in READING_KINDS
+        is_settled = view.is_connected(group.node_id) and now_s - self._began_s >= RECONNECT_GRACE_S
+        holders = group.holders
+        if is_settled and group.replicated and not is_claimed:
+            failing = [
+                node_id
+                for node_id, holder in health.holders.items()
+                if holder.holder_failures >= REFUSALS_UNTIL_REPLACED
+            ]
+            holders = choose_holders(
+                view, group, synced=health.synced, failing=failing, load_by_node=load
+            )
+        witnesses = None
+        is_revoked = any(lease.is_revoked for v in group.volumes for lease in v.state.leases)
+        if is_settled or (is_revoked and view.is_connected(group.node_id)):
+            unreachable = self._lease_sync.list_unreachable(group.node_id)
+            refusing = list(filter(self._lease_sync.error_of, unreachable))
+            witnesses = leases.choose_witnesses(view, group, holders, unreachable, refusing)
+        wants_lease = group.loss_max_s and not promotion.explain_immovable(group)
+        if wants_lease and not all(leases.is_armed(v.state.leases) for v in group.volumes):
+            health.unarmed_since_s = health.unarmed_since_s or now_s
+        else:
+            health.unarmed_since_s = None
+        health.lease_error = self._lease_sync.error_of(group.node_id)
+        cause = self._explain_delay(group, running) or health.operation_problem
+        problem = find_problem(view, group, replace(health, operation_problem=cause), now_s)
+        volumes, events = [], []
+        for volume in group.volumes:
+            state = replace(
+                volume.state,
+                holders=holders if volume in group.replicated else volume.state.holders,
+                # A leader of 8a848b55 may have left a hold without an operation.
+                is_held=volume.state.is_held and volume.pin.running_operation is not None,
+            )
+            if witnesses is not None:
+                secret = self._term.environment.random_bytes(32)
+                renewed = leases.with_witnesses(state.leases, witnesses, secret)
+                addresses = leases.list_addresses(view, renewed, state.addresses)
+                state = replace(state, leases=renewed, addresses=addresses)
+            if problem is not None and (event := describe_problem_change(volume, problem)):
+                state = replace(state, problem=problem)
+                events.append(event)
+            volumes.append(volume.with_state(state))
+        return volumes, events
+
+    def _explain_delay(self, group: VolumeGroup, running: VolumeOperation | None) -> str:
+        """Return why a failover or a conversion has not happened; empty: none waits."""
+        if running is not None and running.problem and running.kind == Kind.FAILOVER:
+            is_new_term = self._clock.monotonic_s() - self._began_s < RECONNECT_GRACE_S
+            return "" if is_new_term else f"it has not failed over: {running.problem}"
+        return explain_failed_conversion(group)
+
+    # ---- rounds
+
+    def _start_rounds(self, view: ReplicationView, groups: Sequence[VolumeGroup]) -> None:
+        """Start the rounds that are due, longest waiting first; end those that cannot finish."""
+        now_s, due, wanted = self._clock.monotonic_s(), [], set()
+        for group in groups:
+            health = self._term.health_of(group)
+            for node_id in group.holders if group.replicated else ():
+                if view.is_lost(node_id) or view.is_lost(group.node_id):
+                    health.holders.setdefault(node_id, HolderHealth()).is_synced = False
+                    continue
+                wanted.add((group.key, group.node_id, node_id))
+                due_at_s = find_due_time(view, group, health.holders.get(node_id, HolderHealth()))
+                if (
+                    now_s >= due_at_s
+                    and view.is_connected(node_id)
+                    and view.is_connected(group.node_id)
+                    and not any(volume.pin.is_held for volume in group.volumes)
+                    and not self._term.lock_round(group, node_id).locked()
+                ):
+                    due.append((due_at_s, group, node_id))
+        for (kind, subject), task in self._running.items():
+            if kind == "round" and subject not in wanted:
+                task.cancel()
+        for _, group, node_id in sorted(due, key=lambda item: item[0]):
+            subject = (group.key, group.node_id, node_id)
+            self._start("round", subject, partial(self._run_round, group, node_id))
+
+    async def _run_round(self, group: VolumeGroup, node_id: NodeId) -> None:
+        async with self._term.lock_round(group, node_id):
+            group, health = (
+                self._term.refresh(self._term.view(), group),
+                self._term.health_of(group),
+            )
+            await run_round(self._term, group, node_id, health, _ignore)
+
+    def _start_age_check(self, view: ReplicationView, group: VolumeGroup) -> None:
+        """Ask for the replicas of a lost node's group, which no round of this term has seen."""
+        health, now_s = self._term.health_of(group), self._clock.monotonic_s()
+        known = [
+            health.holders.get(node_id, HolderHealth()).taken_at_s for node_id in group.holders
+        ]
+        if view.is_lost(group.node_id) and None in known and now_s >= health.age_check_due_at_s:
+            health.age_check_due_at_s = now_s + GRACE_S
+            work = partial(inspect_replicas, self._term, group, group.holders)
+            self._start("ages", group.key, work)
+
+    # ---- images
+
+    def _start_image_checks(self, view: ReplicationView, group: VolumeGroup) -> None:
+        """Keep the images on the holders: the lost node may be the only other one with them."""
+        health, images = self._term.health_of(group), list_group_images(view.snapshot, group)
+        for node_id in filter(view.is_connected, health.synced):
+            check = health.image_checks.get(node_id, ImageCheck())
+            is_due = images != check.images or self._clock.monotonic_s() >= check.due_at_s
+            if is_due and node_id in group.holders:
+                work = partial(self._check_images, health, node_id, images)
+                self._start("images", (group.key, node_id), work)
+
+    async def _check_images(
+        self, health: GroupHealth, node_id: NodeId, images: tuple[ServiceImage, ...]
+    ) -> None:
+        failure = await self._term.images.pull(node_id, images)
+        failures = health.image_checks.get(node_id, ImageCheck()).failures + 1 if failure else 0
+        delay_s = min(RETRY_INTERVAL_S * 2 ** min(failures, 10), IMAGE_RETRY_INTERVAL_MAX_S)
+        due_at_s = self._clock.monotonic_s() + (delay_s if failure else IMAGE_CHECK_INTERVAL_S)
+        health.image_checks[node_id] = ImageCheck(images, failure, failures, due_at_s)
+
+    # ---- operations
+
+    def _start_operation(self, view: ReplicationView, group: VolumeGroup) -> None:
+        """Store the operation that a group needs, if its volumes can take it."""
+        health, running = self._term.health_of(group), _find_operation(group)
+        keys = [volume.key for volume in group.volumes]
+        pins = (volume.pin for volume in group.volumes)
+        if unowned := [key_of(p) for p in pins if p.is_reverting and not p.running_operation]:
+            intent = VolumeOperation(kind=Kind.REVERT)  # a leader of 8a848b55 has stored it
+            self._start("urgent", group.key, partial(self._runner.start, unowned, intent))
+        elif promotion.is_failover_due(view, group):
+            if running is None or running.kind in READING_KINDS:
+                intent = VolumeOperation(kind=Kind.FAILOVER, is_automatic=True)
+                self._start("urgent", group.key, partial(self._runner.start, keys, intent))
+        elif running is None and view.is_connected(group.node_id):
+            activity, work = self._choose_operation(view, group)
+            if work is None:
+                health.operation, health.operation_problem = "", ""
+            elif not any(volume.pin.is_held for volume in group.volumes) and (
+                activity != health.operation
+                or self._clock.monotonic_s() >= health.operation_due_at_s
+            ):
+                health.operation, health.operation_due_at_s = activity, 0.0
+                self._start("operation", group.key, work)
+
+    def _choose_operation(
+        self, view: ReplicationView, group: VolumeGroup
+    ) -> tuple[str, Callable[[], Awaitable[None]] | None]:
+        """Return the name and the work of the conversion or move that is due, if any."""
+        if any(volume.needs_conversion for volume in group.volumes):
+            if not may_convert(view.snapshot, group):
+                return "", None
+            # An apply that allows another attempt changes the name, and so ends the back-off.
+            name = "converting again" if explain_failed_conversion(group) else "converting"
+            return name, partial(self._convert, group)
+        if view.is_drained(group.node_id):
+            return "leaving its drained node", partial(self._move, group, None)
+        if target := promotion.find_rebalancing_target(view, group):
+            return "rebalancing", partial(self._move, group, target)
+        return "", None
+
+    async def _operate(self, group: VolumeGroup, intent: VolumeOperation) -> VolumeOperation:
+        keys = [volume.key for volume in group.volumes]
+        operation_id = await self._runner.start(keys, replace(intent, is_automatic=True))
+        return await self._runner.follow(group.key, operation_id)
+
+    async def _convert(self, group: VolumeGroup) -> None:
+        health = self._term.health_of(group)
+        health.operation_due_at_s = self._clock.monotonic_s() + RETRY_INTERVAL_S
+        # One attempt is made beside a job or an update: a volume that its node has created in the
+        # pool only needs to be recorded.
+        last = group.volumes[0].pin.operation
+        has_failed = last is not None and last.kind == Kind.CONVERT and last.error is not None
+        if has_failed and promotion.explain_busy(self._term.view(), group):
+            return
+        await self._operate(group, VolumeOperation(kind=Kind.CONVERT))
+        if explain_failed_conversion(self._term.refresh(self._term.view(), group)):
+            health.operation = "converting again"
+            health.operation_due_at_s = self._clock.monotonic_s() + GRACE_S
+
+    async def _move(self, group: VolumeGroup, node_id: NodeId | None) -> None:
+        """Move a group to a node; None: off its drained one. A failure becomes its problem."""
+        health, delay_s = self._term.health_of(group), RETRY_INTERVAL_S
+        try:
+            target = choose_destination(self._term.view(), group, node_id, health.synced)
+            ended = await self._operate(group, VolumeOperation(kind=Kind.MOVE, node_id=target))
+            if ended.error and (ended.has_held or ended.is_cancelled):
+                delay_s = max(RETRY_AFTER_STOP_MIN_S, 2 * health.delay_after_stop_s)
+                delay_s = health.delay_after_stop_s = min(delay_s, RETRY_AFTER_STOP_MAX_S)
+            raise_if_failed(ended)
+        except (Postponed, VolumeBusy):
+            health.operation_problem = ""
+        except DrayError as error:
+            outcome = "it was not rebalanced" if node_id else "it stays on its drained node"
+            health.operation_problem = f"{outcome}: {error}"
+        health.operation_due_at_s = self._clock.monotonic_s() + delay_s
+
+
+def _find_operation(group: VolumeGroup) -> VolumeOperation | None:
+    """Return the operation that runs on a group's volumes; a backup only if there is no other."""
+    running = filter(None, (volume.pin.running_operation for volume in group.volumes))
+    return min(running, key=lambda operation: operation.kind in READING_KINDS, default=None)
+
+
+def _ignore(_: object) -> None:
+    """Drop the progress of work that nobody watches."""

@@ -1,0 +1,117 @@
+"""Has nodes set aside their replaced copies, and remove the replicas that they no longer hold."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+from dray.cluster.replication import PoolVolume, ReplicaAction, ReplicaCommand
+from dray.errors import DrayError
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core.cleanup import plan_cleanup
+from dray.scheduler.features.volumes.core.promotion import describe_kept
+from dray.scheduler.features.volumes.term import Term
+from dray.scheduler.planning.replication.groups import lineage_of
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+
+__all__ = ["NodeCleanup"]
+
+POLL_INTERVAL_S: Final = 600.0
+RETRY_INTERVAL_MIN_S: Final = 2.0  # usually the replaced task is still stopping
+_REMOVED_LINEAGES_MAX: Final = 10_000
+
+
+@dataclass(slots=True)
+class _NodeState:
+    """The boot number, roles and promotion count with which a node was last cleaned up."""
+
+    seen: object = None
+    due_at_s: float = 0.0
+    failures: int = 0
+
+
+class NodeCleanup:
+    """The clean-up of all nodes, during one term."""
+
+    def __init__(self, term: Term) -> None:
+        """Start without knowing what any node has."""
+        self._term = term
+        self._nodes: defaultdict[NodeId, _NodeState] = defaultdict(_NodeState)
+        self._pins: object = None
+        self._roles: dict[NodeId, frozenset[tuple[VolumeKey, str]]] = {}
+        self._lineages: dict[VolumeKey, set[str]] = {}
+        self._removed_lineages: dict[str, None] = {}
+
+    def list_due_nodes(
+        self, view: ReplicationView, node_ids: Collection[NodeId]
+    ) -> Iterator[NodeId]:
+        """Yield those of the nodes that `clean_up` should be called for."""
+        self._read_pins(view.snapshot)
+        now_s = self._term.clock.monotonic_s()
+        for node_id in node_ids:
+            state = self._nodes[node_id]
+            if state.seen != self._describe(view, node_id) or now_s >= state.due_at_s:
+                yield node_id
+
+    async def clean_up(self, node_id: NodeId) -> None:
+        """Clean up one node; a volume that fails does not stop the others."""
+        term, state = self._term, self._nodes[node_id]
+        state.seen, state.failures = self._describe(term.view(), node_id), state.failures + 1
+        delay_s = min(RETRY_INTERVAL_MIN_S * 1.5 ** min(state.failures - 1, 20), POLL_INTERVAL_S)
+        state.due_at_s = term.clock.monotonic_s() + delay_s
+        report = await term.execute(node_id, ReplicaCommand(ReplicaAction.INSPECT))
+        is_done = True
+        for stored in report.volumes:
+            if (commands := self._plan(node_id, stored)) == []:
+                continue
+            is_done = False  # a copy that was set aside leaves its snapshots
+            try:
+                if commands:
+                    await self._retire(node_id, stored)
+            except DrayError as error:
+                term.environment.log.info("copy not retired", volume=stored.name, error=str(error))
+        if is_done:
+            state.failures, state.due_at_s = 0, term.clock.monotonic_s() + POLL_INTERVAL_S
+
+    def _plan(self, node_id: NodeId, stored: PoolVolume) -> list[ReplicaCommand] | None:
+        return plan_cleanup(self._term.view(), node_id, stored, self._removed_lineages)
+
+    async def _retire(self, node_id: NodeId, stored: PoolVolume) -> None:
+        """Plan again and execute, once no promotion can make this copy the current one."""
+        term = self._term
+        async with term.copy_locks[node_id, stored.project]:
+            await term.confirm_pin(VolumeKey(stored.project, stored.name))
+            for command in self._plan(node_id, stored) or ():
+                kept = (await term.execute(node_id, command)).kept_volumes
+                if command.action is ReplicaAction.CLONE:
+                    kept = (command.volumes[0].spec.key, *kept)
+                await term.emit(describe_kept(term.view(), stored.project, node_id, kept))
+
+    def _describe(self, view: ReplicationView, node_id: NodeId) -> object:
+        roles = self._roles.get(node_id, frozenset())
+        return view.boot_number_of(node_id), roles, self._term.promotion_counts[node_id]
+
+    def _read_pins(self, snapshot: Snapshot) -> None:
+        """Note each node's roles, and the volumes that were removed since the last call."""
+        if snapshot.volume_pins is self._pins:
+            return
+        self._pins = snapshot.volume_pins
+        roles: defaultdict[NodeId, set[tuple[VolumeKey, str]]] = defaultdict(set)
+        lineages = {}
+        for key, pin in snapshot.volume_pins.items():
+            if pin.replication is not None:
+                earlier = (promotion.lineage for promotion in pin.replication.promotions)
+                lineages[key] = {lineage_of(pin), *earlier}
+                for node_id in pin.replication.holders:
+                    roles[node_id].add((key, "holder"))
+                for copy in pin.stale_copies:
+                    roles[copy.node_id].add((key, f"stale {copy.generation}"))
+        for key in self._lineages.keys() - snapshot.volume_pins.keys():
+            self._removed_lineages.update(dict.fromkeys(self._lineages[key]))
+        while len(self._removed_lineages) > _REMOVED_LINEAGES_MAX:
+            del self._removed_lineages[next(iter(self._removed_lineages))]
+        self._lineages = lineages
+        self._roles = {node_id: frozenset(items) for node_id, items in roles.items()}

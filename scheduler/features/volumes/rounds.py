@@ -1,0 +1,178 @@
+"""Runs rounds: each takes a snapshot of a group's volumes, and sends it to one holder."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport
+from dray.errors import DrayError, ErrorCode, FailedPrecondition
+from dray.names import NodeId
+from dray.scheduler.features.volumes.connection import NodeConnection, transfer_snapshot
+from dray.scheduler.features.volumes.core.cleanup import keep_remnant
+from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
+from dray.scheduler.features.volumes.core.snapshots import (
+    find_in_report,
+    find_replica,
+    name_snapshot,
+    plan_round,
+)
+from dray.scheduler.features.volumes.term import Term
+from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
+from dray.scheduler.planning.replication.nodes import ReplicationView
+
+__all__ = ["find_due_time", "run_round"]
+
+RETRY_INTERVAL_MIN_S: Final = 2.0
+RETRY_INTERVAL_MAX_S: Final = 300.0
+SHUTDOWN_INTERVAL_S: Final = 1.0
+SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
+
+
+def find_due_time(view: ReplicationView, group: VolumeGroup, holder: HolderHealth) -> float:
+    """Return when the next round to a holder starts.
+
+    Rounds follow each other while the group's host shuts down. One sends the last writes, and the
+    next shows the node, by its parent, that they have arrived.
+    """
+    node = view.observed.nodes.get(group.node_id)
+    is_urgent = node is not None and node.info is not None and node.info.awaits_last_snapshots
+    if not is_urgent or holder.failures >= SHUTDOWN_FAILURES_MAX:
+        return holder.due_at_s
+    if holder.taken_at_s is None:
+        return 0.0
+    return min(holder.due_at_s, holder.taken_at_s + SHUTDOWN_INTERVAL_S)
+
+
+async def run_round(
+    term: Term,
+    group: VolumeGroup,
+    holder_id: NodeId,
+    health: GroupHealth,
+    on_bytes: Callable[[int], None],
+) -> str:
+    """Bring a holder up to date, record the result in `health`, and return the snapshot's id.
+
+    Raises:
+        DrayError: It failed; the holder still has the replica that it had.
+    """
+    state = health.holders.setdefault(holder_id, HolderHealth())
+    began_s = term.clock.monotonic_s()
+    holder = None
+    try:
+        # The holder first: it dates the snapshot to the opening of its connection.
+        async with term.connect(holder_id) as holder, term.connect(group.node_id) as source:
+            current = _Round(term, group, holder_id, health, source, holder)
+            snapshot_id = await current.run(on_bytes)
+    except DrayError as error:
+        state.is_synced, state.error = False, str(error)
+        state.failures += 1
+        state.holder_failures += holder is not None and holder.has_refused
+        delay_s = RETRY_INTERVAL_MIN_S * 2 ** min(state.failures - 1, 10)
+        limit_s = RETRY_INTERVAL_MAX_S if state.holder_failures else group.interval_s
+        state.due_at_s = term.clock.monotonic_s() + min(delay_s, limit_s)
+        raise
+    health.holders[holder_id] = HolderHealth(
+        began_s, is_synced=True, error=current.warning, due_at_s=began_s + group.interval_s
+    )
+    return snapshot_id
+
+
+class _Round:
+    """One round, with its connections open.
+
+    Attributes:
+        warning: What will soon make the volume's writes fail; empty: nothing.
+    """
+
+    def __init__(
+        self,
+        term: Term,
+        group: VolumeGroup,
+        holder_id: NodeId,
+        health: GroupHealth,
+        source: NodeConnection,
+        holder: NodeConnection,
+    ) -> None:
+        self.warning = ""
+        self._term = term
+        self._group = group
+        self._holder_id = holder_id
+        self._health = health
+        self._source = source
+        self._holder = holder
+
+    async def run(self, on_bytes: Callable[[int], None]) -> str:
+        """Prune both nodes, take the snapshot, and send it."""
+        volumes, state = self._group.replicated, self._health.holders[self._holder_id]
+        inspect = ReplicaCommand(ReplicaAction.INSPECT, tuple(item.for_node for item in volumes))
+        on_holder = await self._holder.execute(inspect)
+        replica = find_replica(volumes, on_holder)
+        state.taken_at_s = self._term.clock.monotonic_s() - replica.age_s if replica else None
+        on_source = await self._source.execute(inspect)
+        await self._require_pooled(volumes, on_source)
+        others = [node for node in self._group.holders if node != self._holder_id]
+        plans = plan_round(
+            volumes,
+            on_source,
+            on_holder,
+            other_holders=others,
+            are_others_synced=set(others) <= set(self._health.synced),
+        )
+        for plan in plans:
+            for command in keep_remnant(
+                plan.volume.pin, find_in_report(on_holder, plan.volume.pin.volume)
+            ):
+                await self._holder.execute(command)
+            prune = ReplicaCommand(ReplicaAction.PRUNE, (plan.volume.for_node,))
+            if plan.obsolete_on_source:
+                await self._source.execute(replace(prune, remove_ids=plan.obsolete_on_source))
+            if plan.obsolete_on_holder:
+                await self._holder.execute(replace(prune, remove_ids=plan.obsolete_on_holder))
+        snapshot_id = name_snapshot(self._holder_id, self._term.environment.random_bytes(8).hex())
+        report = await self._source.execute(
+            replace(inspect, action=ReplicaAction.SNAPSHOT, snapshot_id=snapshot_id)
+        )
+        if report.pool_warning:
+            self.warning = f"the storage pool of {self._source.name} {report.pool_warning}"
+        # The holder's parent may be damaged. If it is merely full, the difference may still fit.
+        is_full = state.holder_failures > 0 and state.holder_failures % 2 == 0
+        for plan in plans:
+            await transfer_snapshot(
+                *(self._source, self._holder, plan.volume.for_node, snapshot_id),
+                "" if is_full else plan.parent_id,
+                on_bytes,
+            )
+        self._term.environment.log.debug(
+            "volume replicated",
+            volume=self._group.display_name,
+            node=self._holder.name,
+            pause_ms=round(report.paused_s * 1000),
+        )
+        return snapshot_id
+
+    async def _require_pooled(self, volumes: Sequence[GroupVolume], report: ReplicaReport) -> None:
+        """Refuse a volume that is not in its node's pool, and have a plain one converted again."""
+        absent = [v for v in volumes if not find_in_report(report, v.pin.volume).is_writable]
+        if not absent:
+            return
+        name, keys = absent[0].display_name, {volume.key for volume in absent}
+        missing = FailedPrecondition(
+            f"{name} is missing from the pool of {self._source.name}",
+            hint=f"if it was deleted, `dray volume recover {name}` uses a replica",
+        )
+        # Only the node can tell a restored volume from a deleted one: its reports lag behind.
+        # If only the Docker volume was removed, this creates it again.
+        prepare = ReplicaCommand(ReplicaAction.PREPARE, tuple(item.for_node for item in absent))
+        try:
+            await self._source.execute(prepare)
+        except DrayError as error:
+            if error.code is not ErrorCode.NOT_FOUND:
+                raise
+            raise missing from error
+        await self._term.update(
+            self._group,
+            lambda item: replace(item.state, is_pooled=False) if item.key in keys else item.state,
+        )
+        raise missing

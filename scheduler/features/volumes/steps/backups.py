@@ -1,0 +1,133 @@
+"""Backs up a volume, verifies a backup, and restores one after saving the data that it replaces."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from dray.cluster.backup_jobs import BackupReport, BackupSource, VolumeBackupJob, VolumeRestoreJob
+from dray.cluster.backup_tags import SnapshotKind
+from dray.errors import DrayError, FailedPrecondition
+from dray.model import EventKind, EventLevel
+from dray.restic.failures import DAMAGE_TEXT, Failure, has_failure
+from dray.scheduler.features.volumes.attempt import Attempt
+from dray.scheduler.features.volumes.backups.core.catalog import tag_volume_backup
+from dray.scheduler.features.volumes.backups.core.restore_plan import (
+    build_restored_pin,
+    describe_destination,
+)
+from dray.scheduler.features.volumes.backups.core.status import find_status
+from dray.scheduler.features.volumes.backups.core.targets import find_target
+from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume, find_policy_volume
+from dray.scheduler.features.volumes.backups.operations import BackupOperations
+from dray.scheduler.features.volumes.core.facts import key_of
+from dray.scheduler.features.volumes.term import PinChange
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.backup_records import BackupTargetRecord
+from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import BackupSelection, RunHistory
+
+__all__ = ["back_up", "restore", "save_replaced_data", "verify"]
+
+
+async def back_up(jobs: BackupOperations, attempt: Attempt) -> None:
+    """Back up all volumes of the operation at one instant."""
+    volume, target, _ = _resolve(attempt)
+    snapshot = attempt.term.view().snapshot
+    others = (pin for pin in attempt.pins if key_of(pin) != volume.key)
+    group = [volume, *(find_policy_volume(snapshot, pin.project, pin.volume) for pin in others)]
+    await jobs.back_up(
+        group,
+        target,
+        attempt.show,
+        attempt.report.saved.append,
+        accepts_size=attempt.operation.accepts_size,
+    )
+    await attempt.finish()
+
+
+async def verify(jobs: BackupOperations, attempt: Attempt) -> None:
+    """Run the service's health check on a backup."""
+    attempt.report.verified = await jobs.verify(*_resolve(attempt), attempt.show)
+    await attempt.finish()
+
+
+async def save_replaced_data(jobs: BackupOperations, attempt: Attempt) -> None:
+    """Back up what the node has in the volume's place, if it has anything."""
+    if attempt.operation.discards_old_data:
+        await attempt.finish()
+        return
+    (volume, target, _), snapshot = _resolve(attempt), attempt.term.view().snapshot
+    tags = tag_volume_backup(snapshot.cluster, volume, SnapshotKind.BEFORE_RESTORE)
+    source = BackupSource(volume.name_on_node, tags)
+    backup = VolumeBackupJob(volume.key.project, (source,), is_unused=True)
+
+    def report_saved(report: BackupReport) -> None:
+        if report.saved is not None:
+            attempt.report.saved.append(jobs.describe_saved(report.saved, target))
+
+    try:
+        async with jobs.activity.share(target.name):
+            await jobs.repositories.run(
+                snapshot.nodes[attempt.node_id],
+                replace(await jobs.repositories.prepare_job(target), back_up=backup),
+                lambda progress: attempt.show(replace(progress, step=attempt.operation.step)),
+                report_saved,
+            )
+    except DrayError as error:
+        error.message = f"nothing was restored, as the present data was not saved: {error.message}"
+        error.hint = "; ".join(filter(None, (error.hint, "--discard-present-data skips that")))
+        raise
+    await attempt.finish()
+
+
+async def restore(jobs: BackupOperations, attempt: Attempt) -> None:
+    """Have the node replace or create the volume, and make that copy the current one."""
+    (volume, target, selection), snapshot = _resolve(attempt), attempt.term.view().snapshot
+    node, operation = snapshot.nodes[attempt.node_id], attempt.operation
+    destination = describe_destination(snapshot, volume, may_be_undeclared=True)
+    job = VolumeRestoreJob(replace(destination, node=node.name), selection.backup_id)
+    project, _, label = operation.source.partition("/")
+    source = find_policy_volume(snapshot, project, label)
+    try:
+        async with jobs.activity.share(target.name):
+            prepared = await jobs.repositories.prepare_job(target)
+            await jobs.repositories.run(node, replace(prepared, restore=job), attempt.show)
+    except DrayError as error:
+        if has_failure(error, Failure.DAMAGED):  # later backups reuse the damaged blocks
+            await jobs.results.record_verification(source, target.spec.url, error)
+        raise
+    await _withdraw_damage(jobs, snapshot, source, target, selection)
+    text = f"restored on {node.name} from backup {selection.backup_id[:8]}"
+    level, name = EventLevel.INFO, volume.display_name
+    event = EventDraft(EventKind.VOLUME, level, name, text, "volume restored", by=operation.by)
+
+    def build(view: ReplicationView) -> PinChange:
+        origin = f"restore-{operation.operation_id}"
+        return [build_restored_pin(view, volume.key, node.node_id, origin)], [event]
+
+    await attempt.finish(build)
+
+
+async def _withdraw_damage(
+    jobs: BackupOperations,
+    snapshot: Snapshot,
+    source: PolicyVolume,
+    target: BackupTargetRecord,
+    restored: BackupSelection,
+) -> None:
+    """End the report of damaged backups, if one that was made since has been restored."""
+    status = find_status(snapshot, source)
+    history = status.verifications if status else RunHistory()
+    if DAMAGE_TEXT in history.problem and (restored.until_unix_s or 0.0) > history.failed_unix_s:
+        now_s = jobs.environment.clock.unix_s()
+        await jobs.results.record_verification(source, target.spec.url, now_s, restored.backup_id)
+
+
+def _resolve(attempt: Attempt) -> tuple[PolicyVolume, BackupTargetRecord, BackupSelection]:
+    snapshot, operation = attempt.term.view().snapshot, attempt.operation
+    assert operation.backup is not None
+    volume = find_policy_volume(snapshot, attempt.pins[0].project, operation.label)
+    if volume.key not in map(key_of, attempt.pins):
+        raise FailedPrecondition("its project was changed meanwhile", hint="try again")
+    return volume, find_target(snapshot, operation.backup.target), operation.backup

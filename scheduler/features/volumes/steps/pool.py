@@ -1,0 +1,212 @@
+"""Changes volumes within one node's storage pool: conversions, reverts and forks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport, ReplicaVolume
+from dray.errors import FailedPrecondition
+from dray.model import EventKind, EventLevel
+from dray.scheduler.features.volumes.attempt import Attempt
+from dray.scheduler.features.volumes.backups.core.restore_plan import describe_destination
+from dray.scheduler.features.volumes.backups.core.volumes import find_policy_volume
+from dray.scheduler.features.volumes.core.facts import key_of
+from dray.scheduler.features.volumes.core.forks import build_fork_pin, find_fork_source
+from dray.scheduler.features.volumes.core.intents import refuse_if_busy
+from dray.scheduler.features.volumes.core.releases import FORK_PREFIX
+from dray.scheduler.features.volumes.core.snapshots import find_in_report
+from dray.scheduler.features.volumes.term import PinChange
+from dray.scheduler.planning.replication.groups import GroupVolume
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.events import EventDraft
+
+__all__ = [
+    "clone_source",
+    "convert",
+    "prepare_conversion",
+    "record_places",
+    "remove_source_snapshot",
+    "roll_back",
+    "snapshot_source",
+]
+
+_REVERT_SUFFIX: Final = "before-revert"
+_FORK_SUFFIX: Final = "before-fork"
+
+
+# ---- conversions
+
+
+async def prepare_conversion(attempt: Attempt) -> None:
+    """Record where the volumes are, and check that those in the wrong place can be converted."""
+    term, report = attempt.term, await _inspect(attempt)
+    view = term.view()
+    group = attempt.find_group(view)
+    misplaced = [
+        volume for volume in _with_places(group.volumes, report) if volume.needs_conversion
+    ]
+    if misplaced:
+        refuse_if_busy(view, group)
+        command = ReplicaCommand(ReplicaAction.PREPARE, tuple(v.for_node for v in misplaced))
+        await term.execute(group.node_id, command, None)
+
+    def build(view: ReplicationView) -> PinChange:
+        now = attempt.find_group(view)
+        if misplaced:
+            refuse_if_busy(view, now)
+        return [volume.pin for volume in _with_places(now.volumes, report)], ()
+
+    await attempt.finish(build, is_last=not misplaced)
+
+
+async def convert(attempt: Attempt) -> None:
+    """Move the volumes into their node's pool or out of it, as the file says."""
+    term, events = attempt.term, []
+    group = attempt.find_group(term.view())
+    for volume in (volume for volume in group.volumes if volume.needs_conversion):
+        is_in = volume.spec.copies > 1
+        action = ReplicaAction.MOVE_INTO_POOL if is_in else ReplicaAction.MOVE_OUT_OF_POOL
+        await term.execute(group.node_id, ReplicaCommand(action, (volume.for_node,)), None)
+        name, kind = volume.display_name, "replicated" if is_in else "plain"
+        text = f"volume {name} was converted into a {kind} volume"
+        events.append(EventDraft(EventKind.VOLUME, EventLevel.INFO, name, text, "volume converted"))
+    await record_places(attempt, events)
+
+
+async def record_places(attempt: Attempt, events: Sequence[EventDraft] = ()) -> None:
+    """Store which volumes their node reports to be in its pool."""
+    report = await _inspect(attempt)
+    await attempt.finish(
+        lambda view: (
+            [volume.pin for volume in _with_places(attempt.find_group(view).volumes, report)],
+            events,
+        )
+    )
+
+
+async def _inspect(attempt: Attempt) -> ReplicaReport:
+    group = attempt.find_group(attempt.term.view())
+    command = ReplicaCommand(ReplicaAction.INSPECT, tuple(v.for_node for v in group.volumes))
+    return await attempt.term.execute(group.node_id, command)
+
+
+def _with_places(volumes: Sequence[GroupVolume], report: ReplicaReport) -> list[GroupVolume]:
+    placed = []
+    for volume in volumes:
+        state = volume.state
+        if find_in_report(report, volume.pin.volume).is_writable:
+            state = replace(state, is_pooled=True)
+        elif volume.spec.copies == 1:
+            state = replace(state, is_pooled=False, holders=(), leases=(), problem="")
+        if state.is_pooled == (volume.spec.copies > 1):
+            state = replace(state, conversion_error="")
+        placed.append(volume.with_state(state))
+    return placed
+
+
+# ---- reverts
+
+
+async def roll_back(attempt: Attempt) -> None:
+    """Put the snapshots in place that the pins name, and keep the data that they replace."""
+    term, keys = attempt.term, set(map(key_of, attempt.pins))
+    groups = term.list_groups(term.view().snapshot)
+    volumes = [v for group in groups for v in group.volumes if v.key in keys and v.pin.is_reverting]
+    if len(volumes) < sum(pin.is_reverting for pin in attempt.pins):
+        raise FailedPrecondition("its project no longer declares all of the volumes")
+    kept: list[str] = []
+    for volume in volumes:
+        command = ReplicaCommand(
+            ReplicaAction.CLONE,
+            (volume.for_node,),
+            volume.state.reverting_to,
+            suffix=_REVERT_SUFFIX,
+            always_keeps=True,
+        )
+        report = await term.execute(volume.pin.node_id, command)
+        kept += (f"{volume.pin.project}/{key}" for key in report.kept_volumes)
+    text = "has its data from before the undone deployment again"
+    # A repeated command does not name again what it has kept.
+    where = ", ".join(kept) or f"a volume whose name ends in .{_REVERT_SUFFIX}"
+    events = [
+        EventDraft(
+            EventKind.VOLUME,
+            EventLevel.WARNING,
+            volume.display_name,
+            f"volume {volume.display_name} {text}; later writes are kept in {where}",
+            "volume reverted",
+        )
+        for volume in volumes
+    ]
+    await attempt.finish(lambda _: ((), events), lambda op: replace(op, kept_volumes=tuple(kept)))
+
+
+# ---- forks
+
+
+def _name_snapshot(attempt: Attempt) -> str:
+    return FORK_PREFIX + attempt.operation.operation_id
+
+
+def _find_source(attempt: Attempt) -> GroupVolume:
+    project, _, name = attempt.operation.source.partition("/")
+    snapshot = attempt.term.view().snapshot
+    source = find_fork_source(snapshot, find_policy_volume(snapshot, project, name))
+    if source is None:
+        raise FailedPrecondition(f"{attempt.operation.source} is no longer replicated")
+    return source
+
+
+async def snapshot_source(attempt: Attempt) -> None:
+    """Take the snapshot that a fork is made of."""
+    source = _find_source(attempt)
+    if source.pin.node_id != attempt.node_id or source.pin.is_held:
+        raise FailedPrecondition(
+            f"{source.display_name} is being moved or replaced", hint="run the command again"
+        )
+    command = ReplicaCommand(ReplicaAction.SNAPSHOT, (source.for_node,), _name_snapshot(attempt))
+    await attempt.term.execute(attempt.node_id, command)
+    await attempt.finish()
+
+
+async def clone_source(attempt: Attempt) -> None:
+    """Make the snapshot the current copy of the destination, whose present data is kept."""
+    term, operation, node_id = attempt.term, attempt.operation, attempt.node_id
+    view, key, snapshot_id = term.view(), key_of(attempt.pins[0]), _name_snapshot(attempt)
+    destination = find_policy_volume(view.snapshot, key.project, operation.label)
+    spec = describe_destination(view.snapshot, destination, may_be_undeclared=True).made
+    if spec is None or destination.key != key:
+        raise FailedPrecondition("its project was changed meanwhile", hint="run the command again")
+    clone = ReplicaCommand(
+        ReplicaAction.CLONE,
+        (ReplicaVolume(key.project, spec, snapshot_id),),
+        snapshot_id,
+        source=_find_source(attempt).pin.volume,
+        suffix=_FORK_SUFFIX,
+        always_keeps=True,
+    )
+    name = destination.display_name
+    text = f"volume {name} on {view.name_of(node_id)} is a fork of {operation.source} now"
+    event = EventDraft(
+        EventKind.VOLUME, EventLevel.INFO, name, text, "volume forked", by=operation.by
+    )
+    async with term.copy_locks[node_id, key.project]:
+        try:
+            report = await term.execute(node_id, clone, None)  # plain data is copied into the pool
+            kept = tuple(f"{key.project}/{item}" for item in report.kept_volumes)
+            await attempt.finish(
+                lambda now: ([build_fork_pin(now, key, spec, node_id, snapshot_id)], [event]),
+                lambda record: replace(record, kept_volumes=kept),
+            )
+        finally:
+            term.promotion_counts[node_id] += 1
+
+
+async def remove_source_snapshot(attempt: Attempt) -> None:
+    """Remove a fork's snapshot; if that fails, a later deployment does."""
+    volumes, ids = (_find_source(attempt).for_node,), (_name_snapshot(attempt),)
+    command = ReplicaCommand(ReplicaAction.PRUNE, volumes, remove_ids=ids)
+    await attempt.term.execute(attempt.node_id, command)
+    await attempt.finish()

@@ -1,0 +1,292 @@
+"""Makes a replica the current copy: without loss in a move, or after its node was lost."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.replication import (
+    REVOCATION_SILENCE_S,
+    PoolSnapshot,
+    ReplicaAction,
+    ReplicaCommand,
+    ReplicaReport,
+)
+from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
+from dray.names import NodeId
+from dray.scheduler.features.volumes.attempt import Attempt
+from dray.scheduler.features.volumes.core import leases, promotion
+from dray.scheduler.features.volumes.core.health import HolderHealth
+from dray.scheduler.features.volumes.core.intents import choose_destination
+from dray.scheduler.features.volumes.core.operations import Kind
+from dray.scheduler.features.volumes.core.promotion import Takeover
+from dray.scheduler.features.volumes.core.snapshots import find_replica
+from dray.scheduler.features.volumes.lease_sync import LeaseSync
+from dray.scheduler.features.volumes.rounds import run_round
+from dray.scheduler.features.volumes.steps.transfers import list_stored_volumes
+from dray.scheduler.features.volumes.term import PinChange, Term
+from dray.scheduler.nodes.core.image_sources import can_copy_by_name
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_images
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.snapshot import VolumeKey
+
+__all__ = [
+    "Failover",
+    "catch_up",
+    "inspect_replicas",
+    "promote",
+    "pull_images",
+    "send_last_changes",
+]
+
+CATCH_UP_ROUNDS_MAX: Final = 5
+CAUGHT_UP_ROUND_S: Final = 2.0  # after a round this short, the services stop for the last one
+_INSPECT_TIMEOUT_S: Final = 5.0
+_TAKEOVERS_MAX: Final = 32  # at once; it bounds the leader's relays
+
+
+# ---- planned moves
+
+
+async def pull_images(attempt: Attempt) -> None:
+    """Make the node a holder, unless it lacks an image that the new task could not copy either."""
+    term, node_id, view = attempt.term, attempt.node_id, attempt.term.view()
+    group = attempt.find_group(view)
+    records = filter(None, map(view.snapshot.services.get, group.running_services))
+    needed = {
+        record.spec.pinned_image.reference
+        for record in records
+        if not can_copy_by_name(view.snapshot, record)
+    }
+    for image in list_group_images(view.snapshot, group):
+        failure = await term.images.pull(node_id, (image,))
+        if failure and image.reference in needed:
+            raise FailedPrecondition(
+                f"{group.display_name} cannot move: {view.name_of(node_id)} {failure}",
+                hint="nothing was stopped; make the registry reachable, or `docker load` the "
+                "image there",
+            )
+
+    def add_holder(view: ReplicationView) -> PinChange:
+        now = attempt.find_group(view)
+        holders = tuple(dict.fromkeys((*now.holders, node_id)))
+        return [v.with_state(replace(v.state, holders=holders)).pin for v in now.volumes], ()
+
+    await attempt.finish(add_holder)
+
+
+async def catch_up(attempt: Attempt) -> None:
+    """Send snapshots while the services run, until the difference is small."""
+    clock = attempt.term.clock
+    for _ in range(CATCH_UP_ROUNDS_MAX):
+        began_s = clock.monotonic_s()
+        await _send_snapshot(attempt)
+        if clock.monotonic_s() - began_s < CAUGHT_UP_ROUND_S:
+            break
+
+    def check(view: ReplicationView) -> PinChange:
+        choose_destination(view, attempt.find_group(view), attempt.node_id)
+        return (), ()
+
+    await attempt.finish(check)
+
+
+async def send_last_changes(attempt: Attempt) -> None:
+    """Send a snapshot once the node confirms that no task has the volumes.
+
+    The store alone does not prove that: the planner forgets the tasks of a node that was down.
+    """
+    stored = await list_stored_volumes(attempt.term, attempt.pins[0].node_id)
+    for volume in filter(None, (stored.get(pin.volume) for pin in attempt.pins)):
+        if tasks := [user for user in volume.users if "/" in user]:  # PROJECT/SERVICE.SLOT
+            raise FailedPrecondition(f"{tasks[0]} has not stopped", retryable=True)
+    snapshot_id = await _send_snapshot(attempt)
+    await attempt.finish(result=lambda operation: replace(operation, snapshot_id=snapshot_id))
+
+
+async def _send_snapshot(attempt: Attempt) -> str:
+    term, node_id = attempt.term, attempt.node_id
+    async with term.lock_round(attempt.find_group(term.view()), node_id):
+        group = attempt.find_group(term.view())
+        return await run_round(term, group, node_id, term.health_of(group), attempt.count)
+
+
+async def promote(attempt: Attempt) -> None:
+    """Switch to the snapshot with the last changes."""
+    node_id, operation = attempt.node_id, attempt.operation
+
+    def describe(view: ReplicationView, group: VolumeGroup) -> list[EventDraft]:
+        # An apply may have tied the services to their node since they were stopped.
+        if reason := promotion.explain_immovable(group) or view.explain_ineligible(group, node_id):
+            raise FailedPrecondition(f"{group.display_name} cannot move: {reason}")
+        return promotion.describe_move(view, group, node_id, operation.by)
+
+    await _switch(attempt, Takeover(node_id, PoolSnapshot(operation.snapshot_id), 0.0), describe)
+
+
+async def _switch(
+    attempt: Attempt,
+    takeover: Takeover,
+    describe: Callable[[ReplicationView, VolumeGroup], list[EventDraft]],
+) -> None:
+    """Make a replica writable, then pin the volumes to it; `describe` may refuse that."""
+    term, node_id, view = attempt.term, takeover.node_id, attempt.term.view()
+    group = attempt.find_group(view)
+    volumes = tuple(v.for_node for v in promotion.promote_volumes(view, group, takeover))
+    # A stale copy there may equal a snapshot that was never sent, and that a round removes.
+    clone = ReplicaCommand(
+        ReplicaAction.CLONE,
+        volumes,
+        takeover.snapshot.snapshot_id,
+        suffix="diverged",
+        always_keeps=True,
+    )
+
+    def build(view: ReplicationView) -> PinChange:
+        now = attempt.find_group(view)
+        kept = promotion.describe_kept(view, now.key.project, node_id, report.kept_volumes)
+        pins = [volume.pin for volume in promotion.promote_volumes(view, now, takeover)]
+        return pins, [*describe(view, now), *kept]
+
+    age_s, loss_max_s = takeover.snapshot.age_s, takeover.loss_max_s
+    async with term.copy_locks[node_id, group.key.project]:
+        try:
+            report = await term.execute(node_id, clone)
+            await attempt.finish(
+                build, lambda op: replace(op, node_id=node_id, age_s=age_s, loss_max_s=loss_max_s)
+            )
+        finally:
+            term.promotion_counts[node_id] += 1  # the clean-up removes an abandoned clone
+
+
+# ---- failover
+
+
+async def inspect_replicas(
+    term: Term, group: VolumeGroup, node_ids: Sequence[NodeId]
+) -> dict[NodeId, ReplicaReport]:
+    """Return the reports of those nodes that respond, and note the ages of their replicas."""
+    reports = dict[NodeId, ReplicaReport]()
+    inspect = ReplicaCommand(ReplicaAction.INSPECT, tuple(v.for_node for v in group.volumes))
+
+    async def ask(node_id: NodeId) -> None:
+        with contextlib.suppress(DrayError):
+            reports[node_id] = await term.execute(node_id, inspect, _INSPECT_TIMEOUT_S)
+            if replica := find_replica(group.volumes, reports[node_id]):
+                holder = term.health_of(group).holders.setdefault(node_id, HolderHealth())
+                holder.taken_at_s = term.clock.monotonic_s() - replica.age_s
+
+    await asyncio.gather(*map(ask, filter(term.view().is_connected, node_ids)))
+    return reports
+
+
+class Failover:
+    """Replaces lost copies by replicas, during one term."""
+
+    def __init__(self, term: Term, lease_sync: LeaseSync) -> None:
+        """Store the dependencies."""
+        self._term = term
+        self._lease_sync = lease_sync
+        self._slots = asyncio.Semaphore(_TAKEOVERS_MAX)
+
+    async def preview(self, group: VolumeGroup, node_id: NodeId | None) -> Takeover:
+        """Return what a recovery would promote, without revoking a lease.
+
+        Raises:
+            Unavailable: The old node's lease has yet to expire.
+            NotFound: No replica can be used.
+        """
+        stopped_s = await self._stop_writers(group, is_dry_run=True)
+        return await self._choose(group, (node_id,) if node_id else group.holders, stopped_s)
+
+    async def take_over(self, attempt: Attempt) -> None:
+        """Fence the old node, and promote the newest replica that can be promoted.
+
+        A user answers for a node that no lease can stop, and for the age of the replica.
+        """
+        async with self._slots:
+            group, operation = attempt.find_group(self._term.view()), attempt.operation
+            stopped_s = await self._stop_writers(group, is_dry_run=False)
+            if operation.kind == Kind.FAILOVER and isinstance(stopped_s, str):
+                raise FailedPrecondition(stopped_s)
+            candidates = [operation.node_id] if operation.node_id else list(group.holders)
+            while True:
+                takeover = await self._choose(group, candidates, stopped_s)
+                candidates.remove(takeover.node_id)
+                try:
+                    return await self._promote(attempt, group, takeover)
+                except DrayError:
+                    if not candidates:
+                        raise
+
+    async def _promote(self, attempt: Attempt, group: VolumeGroup, takeover: Takeover) -> None:
+        def describe(view: ReplicationView, now: VolumeGroup) -> list[EventDraft]:
+            if not promotion.is_copy_lost(view, now) or _list_leases(now) != _list_leases(group):
+                raise FailedPrecondition(f"{view.name_of(now.node_id)} is back with its data")
+            is_automatic = attempt.operation.kind == Kind.FAILOVER
+            if is_automatic and (reason := promotion.explain_excess_loss(view, now, takeover)):
+                raise FailedPrecondition(reason)
+            return promotion.describe_failover(view, now, takeover, attempt.operation.by)
+
+        view = self._term.view()
+        describe(view, attempt.find_group(view))  # a refusal must not leave a clone
+        await _switch(attempt, takeover, describe)
+
+    async def _choose(
+        self, group: VolumeGroup, node_ids: Sequence[NodeId], stopped_s: float | str
+    ) -> Takeover:
+        reports = await inspect_replicas(self._term, group, node_ids)
+        proven_s = None if isinstance(stopped_s, str) else stopped_s
+        takeover = promotion.choose_takeover(self._term.view(), group, node_ids, reports, proven_s)
+        if isinstance(takeover, str):
+            raise NotFound(f"no replica of {group.display_name} can be used: {takeover}")
+        return takeover
+
+    async def _stop_writers(self, group: VolumeGroup, *, is_dry_run: bool) -> float | str:
+        """Revoke a group's leases; return for how long nothing has written, or why something may.
+
+        Raises:
+            Unavailable: A witness has heard from the node lately; it may be silent for good.
+        """
+        term = self._term
+        old = term.view().name_of(group.node_id)
+        if not term.view().is_lost(group.node_id):
+            return f"{old} is up, and has no such volume"
+        if not all(leases.is_armed(volume.state.leases) for volume in group.volumes):
+            return f"{old} has no write lease that could stop it"
+        if not is_dry_run:
+            await term.update(
+                group,
+                lambda volume: replace(
+                    volume.state,
+                    leases=tuple(replace(item, is_revoked=True) for item in volume.state.leases),
+                ),
+            )
+        reports = await self._lease_sync.ask_witnesses(group, revoke=not is_dry_run)
+        if is_dry_run:
+            reports = leases.assume_revoked(reports)
+        stopped = [leases.measure_stopped_s(v.state.leases, reports) for v in group.volumes]
+        if None not in stopped:
+            return min(value for value in stopped if value is not None)
+        view, all_leases = term.view(), [x for v in group.volumes for x in v.state.leases]
+        for node_id, states in reports.items():
+            for lease in all_leases:
+                state = states.get(lease.lease_id)
+                if state and not state.is_revoked and state.silent_s < REVOCATION_SILENCE_S:
+                    raise Unavailable(
+                        f"{old} may still be writing: {view.name_of(node_id)} has heard from it "
+                        f"within the last {REVOCATION_SILENCE_S:g} s",
+                        hint="retry in a moment, or switch it off",
+                    )
+        absent = {view.name_of(n) for x in all_leases for n in x.witnesses if n not in reports}
+        return (
+            f"{old} may still be writing, since its witness {', '.join(sorted(absent))} is silent"
+        )
+
+
+def _list_leases(group: VolumeGroup) -> Mapping[VolumeKey, list[str]]:
+    return {v.key: [lease.lease_id for lease in v.state.leases] for v in group.volumes}

@@ -1,0 +1,58 @@
+"""Tells users which replicated volumes a drain moves; the planner does not know of these moves."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from dray.names import NodeId
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks, list_groups
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.remains import list_anonymous_paths
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import PlannedAction, PlannedActionKind
+
+
+def list_drain_moves(view: ReplicationView) -> Iterator[PlannedAction]:
+    """Yield the moves of the tasks that leave drained nodes together with their volumes."""
+    for group in list_groups(view.snapshot):
+        if not (view.is_drained(group.node_id) and view.is_connected(group.node_id)):
+            continue
+        targets = [node for node in group.holders if not view.explain_unsuitable(group, node)]
+        for task in list_group_tasks(view.snapshot, group) if targets and _can_move(group) else ():
+            names = view.name_of(group.node_id), view.name_of(targets[0])
+            reason = "its node is drained; it pauses while its volumes move"
+            yield PlannedAction(PlannedActionKind.MOVE, task.slot, *names, reason)
+
+
+def list_movable_volumes(snapshot: Snapshot, node_id: NodeId) -> tuple[str, ...]:
+    """Return the volumes that a drain of a node has yet to move."""
+    return tuple(
+        volume.display_name
+        for group in list_groups(snapshot)
+        if group.node_id == node_id and _can_move(group)
+        for volume in group.volumes
+    )
+
+
+def _can_move(group: VolumeGroup) -> bool:
+    return bool(group.holders) and not explain_immovable(group)
+
+
+def explain_immovable(group: VolumeGroup) -> str:
+    """Return why a group's services cannot run on any other node; empty: they can."""
+    if not group.unreplicated_data:
+        return explain_anonymous_data(group)
+    return f"its services also need {', '.join(group.unreplicated_data[:5])}, without a replica"
+
+
+def explain_anonymous_data(group: VolumeGroup, view: ReplicationView | None = None) -> str:
+    """Return the anonymous volumes that would start empty on another node; empty: none."""
+    paths = list_anonymous_paths(group, view)
+    if not paths:
+        return ""
+    places = ", ".join(f"{item.path} of {item.project}/{item.service}" for item in paths[:3])
+    return (
+        f"the files in {places} are in an anonymous volume, which has no replica; copy them to a "
+        "replicated volume and mount it at exactly that path, or mount a tmpfs there if they may "
+        "be lost"
+    )

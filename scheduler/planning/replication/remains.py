@@ -1,0 +1,92 @@
+"""Finds what a failover would leave on a group's node: unreplicated data, and running writers.
+
+Both are stored with the volumes, because a later leader cannot ask a node that is gone.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from dataclasses import replace
+from typing import Final
+
+from dray.model import MountKind, NodeCondition, ServiceKey
+from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.store.core.replication_records import AnonymousPath, VolumeReplication
+
+__all__ = ["is_host_up", "is_unfenced_host_just_silent", "list_anonymous_paths", "with_remains"]
+
+ANONYMOUS_PATHS_MAX: Final = 16
+DAEMON_ABSENCE_S: Final = 15.0  # a daemon restarts, and a host powers off after it, in less
+UNFENCED_SILENCE_S: Final = 30.0  # longer than a link takes to come back
+
+
+def is_host_up(view: ReplicationView, group: VolumeGroup) -> bool:
+    """Return whether a group's node is down, but its host responded when it was last probed."""
+    node = view.observed.nodes.get(group.node_id)
+    if node is None or group.node_id not in view.snapshot.nodes or not view.is_lost(group.node_id):
+        return False
+    if node.is_host_up is None:
+        return any(volume.state.has_host_outlived_daemon for volume in group.volumes)
+    return node.is_host_up
+
+
+def is_unfenced_host_just_silent(view: ReplicationView, group: VolumeGroup) -> bool:
+    """Return whether a host that ran without its daemon may only have lost its link for now."""
+    node = view.observed.nodes.get(group.node_id)
+    return (
+        node is not None
+        and group.node_id in view.snapshot.nodes
+        and any(volume.state.has_host_outlived_daemon for volume in group.volumes)
+        and view.now_unix_s - node.host_silent_since_unix_s < UNFENCED_SILENCE_S
+    )
+
+
+def _outlives_daemon(view: ReplicationView, group: VolumeGroup) -> bool:
+    node = view.observed.nodes.get(group.node_id)
+    if node is not None and node.condition is NodeCondition.AGENT_DOWN:
+        is_long = view.seconds_in_condition(group.node_id) >= DAEMON_ABSENCE_S
+        return is_long and bool(node.is_host_up)
+    return is_host_up(view, group)
+
+
+def list_anonymous_paths(
+    group: VolumeGroup, view: ReplicationView | None = None
+) -> tuple[AnonymousPath, ...]:
+    """Return where a group's services keep files in anonymous volumes on its node.
+
+    Without a view, or while the node has not reported to this leader, the stored paths count.
+    """
+    node = view.observed.nodes.get(group.node_id) if view else None
+    if node is None or not node.has_reported_all_volumes:
+        paths = {item for volume in group.volumes for item in volume.state.anonymous_paths}
+    else:
+        paths = {
+            AnonymousPath(slot.project, slot.service, path)
+            for slot, path in node.anonymous_data
+            if (spec := group.services.get(slot.service_key)) is not None
+            and slot.slot <= max(1, spec.mode.replicas)  # others are left from a scale-down
+        }
+    return tuple(sorted(p for p in paths if _is_still_anonymous(group, p)))[:ANONYMOUS_PATHS_MAX]
+
+
+def _is_still_anonymous(group: VolumeGroup, item: AnonymousPath) -> bool:
+    """Return False if the service has left the group, or now mounts something else there."""
+    spec = group.services.get(ServiceKey(item.project, item.service))
+    return spec is not None and not any(
+        posixpath.normpath(mount.target) == item.path
+        and (mount.source or mount.read_only or mount.kind is not MountKind.VOLUME)
+        for mount in spec.task.container.mounts
+    )
+
+
+def with_remains(
+    view: ReplicationView, group: VolumeGroup, state: VolumeReplication
+) -> VolumeReplication:
+    """Return the state of one of a group's volumes with what is known of its node now."""
+    has_outlived = state.has_host_outlived_daemon and not view.is_connected(group.node_id)
+    return replace(
+        state,
+        anonymous_paths=list_anonymous_paths(group, view),
+        has_host_outlived_daemon=has_outlived or _outlives_daemon(view, group),
+    )

@@ -1,1 +1,0 @@
-"""Finds the bad states that last, and keeps the list of them."""

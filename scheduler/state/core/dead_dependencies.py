@@ -1,0 +1,95 @@
+"""Finds the dependency that a service waits for in vain."""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from dray.model import (
+    JOB_KINDS,
+    Dependency,
+    DependencyCondition,
+    Health,
+    ServiceKey,
+    ServiceRecord,
+)
+from dray.scheduler.planning.reconcile.limits.dependencies import WAIT_PREFIX
+from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import RolloutState, SlotState, Task
+
+__all__ = ["describe_dead_dependency"]
+
+
+class _State(Protocol):
+    """The part of `ClusterState` that this module reads."""
+
+    @property
+    def snapshot(self) -> Snapshot: ...
+
+    @property
+    def leader_state(self) -> LeaderState | None: ...
+
+    def tasks_of(self, key: ServiceKey) -> list[Task]: ...
+
+    def count_failed_slots(self, key: ServiceKey, tasks: list[Task]) -> int: ...
+
+
+def describe_dead_dependency(state: _State, key: ServiceKey) -> str:
+    """Return why the start or update of a service cannot go on without a user; empty: it can."""
+    queue = [key]
+    for current in queue:
+        record = state.snapshot.services.get(current)
+        if record is None or not record.spec.depends_on or not _is_waiting(state, current):
+            continue
+        for dependency in record.spec.depends_on:
+            other_key = ServiceKey(key.project, dependency.service)
+            other = state.snapshot.services.get(other_key)
+            if other is None or other.spec.dray.schedule:
+                continue
+            if dependency.required and (fate := _describe_fate(state, dependency, other)):
+                return f"it depends on {dependency.service}, which {fate}"
+            if other_key not in queue:
+                queue.append(other_key)
+    return ""
+
+
+def _is_waiting(state: _State, key: ServiceKey) -> bool:
+    """Return whether the planner holds a service back; one that is deployed never waits."""
+    notes = state.leader_state.planning_notes if state.leader_state else {}
+    rollout = state.snapshot.rollouts.get(key)
+    is_updating = rollout is not None and rollout.state is RolloutState.RUNNING
+    message = rollout.message if rollout is not None and is_updating else ""
+    note = notes.get(f"{key.project}/{key.service}", "")
+    return note.startswith(WAIT_PREFIX) or message.startswith(WAIT_PREFIX)
+
+
+def _describe_fate(state: _State, dependency: Dependency, record: ServiceRecord) -> str:
+    """Return why a dependency will never meet its condition; empty: it may."""
+    key = ServiceKey(record.project, record.spec.name)
+    tasks = state.tasks_of(key)
+    failed_count = state.count_failed_slots(key, tasks)
+    reason = next((f": {t.reason}" for t in tasks if t.state is SlotState.FAILED and t.reason), "")
+    if record.spec.mode.kind in JOB_KINDS:
+        return f"has failed{reason}" if failed_count else ""
+    if not tasks or any(task.runs_revision != record.revision for task in tasks):
+        return ""
+    if failed_count == len(tasks):
+        return f"has failed and is not restarted{reason}"
+    if dependency.condition is not DependencyCondition.HEALTHY:
+        return ""
+    if failed_count + sum(_has_completed(task, record) for task in tasks) == len(tasks):
+        return "has exited and is not restarted, so it cannot become healthy"
+    return "has no health check" if all(map(_runs_unchecked, tasks)) else ""
+
+
+def _has_completed(task: Task, record: ServiceRecord) -> bool:
+    report = task.observed
+    if report is None or report.next_attempt_unix_s or report.is_asleep:
+        return False
+    is_restarted = record.spec.task.restart.always_restarts(is_success=True)
+    return task.state is SlotState.COMPLETED and not is_restarted
+
+
+def _runs_unchecked(task: Task) -> bool:
+    report = task.observed
+    return task.state is SlotState.RUNNING and report is not None and report.health is Health.NONE

@@ -1,0 +1,1 @@
+"""Derives routes and the state of their certificates, on which a service's state depends."""

@@ -1,0 +1,186 @@
+"""Backup policies are checked for API clients, and survive writes to part of a project."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from dray.deploy.selection import select_services
+from dray.errors import InvalidRequest, PermissionDenied
+from dray.model import BackupPolicy, Hook, ProjectSpec, ServiceKey
+from dray.scheduler.commands.core import projects
+from dray.scheduler.commands.core.project_revert import revert_project
+from dray.scheduler.features.sync.core.drift import find_drift, record_service
+from dray.views import ChangeKind
+from tests.unit.dray.compose.test_export import load_project
+from tests.unit.scheduler.commands.test_ownership import Cluster, call_as
+
+FILE = """
+services:
+  db: {image: "db:1", volumes: ["data:/data"]}
+  app:
+    image: app:1
+    volumes: [{type: bind, source: /srv/app, target: /data, x-dray: {backup: {to: near}}}]
+  web: {image: "web:1"}
+volumes:
+  data: {x-dray: {backup: {to: offsite, keep: 7, service: db, before: sync}}}
+"""
+SHOP = load_project(FILE)
+BIND, DATA = SHOP.backups
+DB = replace(select_services(SHOP, ["db"]), backups=())
+
+
+class Shop(Cluster):
+    """A cluster with the project shop."""
+
+    def apply(self, spec, user="root", **options):
+        """Apply a project, and return the kinds of its services' changes."""
+        draft = self.draft(user, spec, **options)
+        self.snapshot = draft.snapshot_after
+        return {change.kind for change in draft.reply.services}
+
+    @property
+    def backups(self):
+        """The stored policies."""
+        return self.snapshot.projects["shop"].spec.backups
+
+
+@pytest.fixture
+def shop():
+    """The deployed file."""
+    cluster = Shop()
+    cluster.apply(SHOP)
+    return cluster
+
+
+def test_a_changed_policy_is_stored_in_normal_form_and_replaces_no_task(shop):
+    """An API client may send the model's default schedule."""
+    policy = BackupPolicy("data", "far", verify="@weekly")
+    assert shop.apply(replace(SHOP, backups=(policy,))) == {ChangeKind.UNCHANGED}
+    assert shop.backups == (replace(policy, schedule="0 0 * * *", verify="0 0 * * 0"),)
+
+
+@pytest.mark.parametrize(
+    ("policy", "field"),
+    [
+        (replace(DATA, keep=0), "volumes.data.x-dray.backup.keep"),
+        (replace(DATA, schedule=""), "volumes.data.x-dray.backup.schedule"),
+        (replace(DATA, timezone="Mars/Base"), "volumes.data.x-dray.backup.schedule"),
+        (replace(DATA, verify="never"), "volumes.data.x-dray.backup.verify"),
+        (replace(DATA, service="web"), "volumes.data.x-dray.backup.service"),
+        (replace(DATA, volume="other"), "volumes.other.x-dray.backup"),
+        (replace(BIND, volume="/srv/other"), "x-dray.backup[/srv/other]"),
+        (replace(BIND, volume="/srv/../etc/passwd"), "x-dray.backup[/srv/../etc/passwd]"),
+    ],
+)
+def test_an_api_client_is_refused_like_a_file(shop, policy, field):
+    """The error names the field."""
+    with pytest.raises(InvalidRequest) as caught:
+        shop.apply(replace(SHOP, backups=(policy,)))
+    assert caught.value.context["field"] == field
+
+
+def test_up_of_one_service_keeps_the_other_policies(shop):
+    """It also works as the first deployment, before the hooks' service exists."""
+    web = select_services(SHOP, ["web"])
+    shop.apply(web)
+    shop.apply(replace(web, volumes=(), backups=()))
+    assert shop.backups == (BIND, DATA)
+    fresh = Shop()
+    fresh.apply(web)
+    assert fresh.backups == (DATA,)
+
+
+def test_a_partial_apply_removes_a_policy_only_with_its_data(shop):
+    """The Docker API and `dray down SERVICE` send no policies."""
+
+    def remove(path):
+        shop.apply(ProjectSpec("shop"), is_partial=True, removed_paths=frozenset({path}))
+        return shop.backups
+
+    shop.apply(replace(SHOP, backups=()), is_partial=True)
+    assert remove("services.db") == (BIND, DATA)
+    assert remove("services.app") == (DATA,)
+    assert remove("volumes.data") == ()
+
+
+def test_a_partial_apply_cannot_break_a_stored_policy(shop):
+    """Here a global service would write to the volume."""
+    agent = load_project(FILE.replace("db: {", "agent: {deploy: {mode: global}, ").replace(
+        "x-dray: {backup: {to: offsite, keep: 7, service: db, before: sync}}", ""
+    ))  # fmt: skip
+    with pytest.raises(InvalidRequest, match="global service agent"):
+        shop.apply(select_services(agent, ["agent"]), is_partial=True)
+
+
+def test_a_revert_restores_policies_but_keeps_as_many_backups(shop):
+    """The reverted apply has removed one policy and changed the other."""
+    newer = load_project(FILE.replace("db:1", "db:2"))
+    shop.apply(replace(newer, backups=(replace(DATA, keep=30, before=None),)))
+    shop.snapshot = revert_project(shop.snapshot, "shop", call_as("root")).snapshot_after
+    assert shop.backups == (BIND, replace(DATA, keep=30))
+
+
+def test_a_revert_leaves_a_policy_that_was_changed_later(shop):
+    """An apply that changes no service is not what a revert undoes."""
+    newer = load_project(FILE.replace("db:1", "db:2"))
+    for target in ("second", "third"):
+        shop.apply(replace(newer, backups=(BIND, replace(DATA, target=target))))
+    shop.snapshot = revert_project(shop.snapshot, "shop", call_as("root")).snapshot_after
+    assert shop.backups[1].target == "third"
+
+
+def test_reverting_a_service_drops_the_policy_of_a_path_that_it_leaves(shop):
+    """Other policies stay."""
+    shop.apply(load_project(FILE.replace("/srv/app", "/srv/new")))
+    draft = projects.revert_service(shop.snapshot, "shop", "app", 1, call_as("root"))
+    assert draft.snapshot_after.projects["shop"].spec.backups == (DATA,)
+
+
+def test_a_changed_policy_is_drift(shop):
+    """Although the service has no new revision. Other services keep their fingerprint."""
+    names = ("app", "db", "web")
+    synced = [record_service(shop.snapshot, ServiceKey("shop", name)) for name in names]
+    sync = SimpleNamespace(project="shop", deployment=SimpleNamespace(services=synced))
+    assert [len(service.fingerprint) for service in synced] == [64, 64, 32]
+    assert find_drift(shop.snapshot, sync) == []
+    shop.apply(replace(SHOP, backups=(BIND,)))
+    assert find_drift(shop.snapshot, sync) == ["x-dray.backup of a volume of db was changed"]
+
+
+@pytest.mark.parametrize(
+    ("policy", "field"),
+    [
+        (replace(DATA, is_consistent=False), "volumes.data.x-dray.backup.consistent"),
+        (replace(DATA, after=Hook(("a",), privileged=True)), "volumes.data.x-dray.backup.after"),
+        (replace(BIND, target="mine"), "x-dray.backup[/srv/app].source"),
+    ],
+)
+def test_a_tenant_may_back_up_only_named_volumes_without_privileges(shop, policy, field):
+    """An admin's policy does not block its other changes."""
+    shop.apply(replace(DB, backups=(replace(DATA, keep=3),)), "tenant")
+    with pytest.raises(PermissionDenied) as caught:
+        shop.apply(replace(DB, backups=(policy,)), "tenant")
+    assert caught.value.context["field"] == field
+
+
+@pytest.mark.parametrize("keys", [{"before": Hook(("a",))}, {"verify": "@daily"}])
+def test_a_tenant_cannot_enter_a_privileged_service_through_a_policy(keys):
+    """A policy that runs nothing in the container is allowed."""
+    shop, plain = Shop(), BackupPolicy("data", "offsite")
+    db = select_services(load_project(FILE.replace("db: {", "db: {privileged: true, ")), ["db"])
+    shop.apply(replace(db, backups=()))
+    shop.apply(replace(db, backups=(plain,)), "tenant")
+    with pytest.raises(PermissionDenied, match=r"services\.db\.privileged"):
+        shop.apply(replace(db, backups=(replace(plain, **keys),)), "tenant")
+
+
+def test_a_tenant_cannot_choose_the_image_of_a_privileged_hook(shop):
+    """As with an admin's privileged `post_start`."""
+    backups = (replace(DATA, before=Hook(("a",), privileged=True)),)
+    shop.apply(replace(DB, backups=backups))
+    newer = select_services(load_project(FILE.replace("db:1", "db:2")), ["db"])
+    with pytest.raises(PermissionDenied, match=r"backup\.before: privileged"):
+        shop.apply(replace(newer, backups=backups), "tenant")

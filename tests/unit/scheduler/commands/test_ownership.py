@@ -1,0 +1,426 @@
+"""A project uses another one's names and ports only with rights to it, or with its consent."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.ingress import Acme, proxy_project
+from dray.errors import AlreadyExists, InvalidRequest, PermissionDenied, ResourceExhausted
+from dray.model import (
+    ConfigSpec,
+    IngressRoute,
+    IngressScheme,
+    NetworkAttachment,
+    NetworkSpec,
+    ProjectSpec,
+    PublishedPort,
+    PublishMode,
+    SecretSpec,
+    ServiceExtensions,
+    VolumeSpec,
+)
+from dray.names import RequestId
+from dray.scheduler.commands.core import projects
+from dray.scheduler.commands.core.draft import WriteContext
+from dray.scheduler.commands.core.project_revert import revert_project
+from dray.scheduler.features.volumes.core.moves import move_volume
+from dray.scheduler.state.core.ingress.routes import required_certificates, select_served_keys
+from dray.scheduler.store.core.records import IngressKey, VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.views import Role, User
+from tests.builders import a_node, a_service, a_snapshot, an_id, node_id
+
+SECTIONS = {
+    NetworkSpec: "networks", VolumeSpec: "volumes", ConfigSpec: "configs", SecretSpec: "secrets"
+}  # fmt: skip
+USERS = (
+    User("root", Role.ADMIN),
+    User("deployer", Role.DEPLOYER, ("shop",)),
+    User("tenant", Role.TENANT, ("shop", "blog")),
+    User("banker", Role.TENANT, ("bank", "shop_eu")),
+    User("both", Role.TENANT, ("bank", "shop")),
+)
+HOST = "secure.example.test"
+SHOP = ("sho*",)
+HTTP = IngressScheme.HTTP
+every_kind = pytest.mark.parametrize("kind", SECTIONS)
+both_roles = pytest.mark.parametrize("user", ["deployer", "tenant"])
+
+
+def call_as(user):
+    """Return the context of a user's write."""
+    return WriteContext(RequestId(an_id(1)), 5.0, user=user)
+
+
+def route(path="", host=HOST, **options):
+    """Return a route."""
+    return IngressRoute(host, 80, path, **options)
+
+
+def build_project(name, *parts, image="web:1"):
+    """Return a project with these resources, and a service with the networks, routes and ports."""
+
+    def select(kind):
+        return tuple(part for part in parts if isinstance(part, kind))
+
+    web = a_service(image=image, dray=ServiceExtensions(ingress=select(IngressRoute)))
+    networks = tuple(NetworkAttachment(network.key) for network in select(NetworkSpec))
+    web = replace(web, ports=select(PublishedPort), task=replace(web.task, networks=networks))
+    return ProjectSpec(name, (web,), **{key: select(kind) for kind, key in SECTIONS.items()})
+
+
+class Cluster:
+    """A stored state that drafts are applied to."""
+
+    def __init__(self):
+        users = {user.name: user for user in USERS}
+        self.snapshot = replace(a_snapshot(), users=users, nodes={node_id(1): a_node(1)})
+
+    def draft(self, user, spec, **options):
+        """Return the draft of an apply."""
+        request = projects.ApplyRequest(spec, **options)
+        return projects.apply_project(self.snapshot, request, call_as(user))
+
+    def up(self, user, name, *parts, **options):
+        """Deploy a project."""
+        self.snapshot = self.draft(user, build_project(name, *parts, **options)).snapshot_after
+
+    def refuse(self, user, name, *parts, error=PermissionDenied):
+        """Return the text with which a project is refused."""
+        with pytest.raises(error) as caught:
+            self.up(user, name, *parts)
+        return f"{caught.value.message} {caught.value.hint}"
+
+    def down(self, name):
+        """Remove a project."""
+        old = self.snapshot
+        self.snapshot = replace(
+            old,
+            projects={key: record for key, record in old.projects.items() if key != name},
+            services={key: record for key, record in old.services.items() if key.project != name},
+        )
+
+    def list_owners(self, name):
+        """Return the projects that a project borrows from."""
+        return [borrowed.owner for borrowed in self.snapshot.projects[name].borrowed]
+
+
+@pytest.fixture
+def cluster():
+    """An empty cluster."""
+    return Cluster()
+
+
+@every_kind
+@both_roles
+@pytest.mark.parametrize("external", [True, False])
+def test_a_resource_needs_rights_or_consent(cluster, kind, user, external):
+    """With and without `external`; a tenant does not learn the owner."""
+    wanted = kind("x", "ledger", external)
+    cluster.up("root", "bank", kind("data", "ledger", shared_with=("blog",)))
+    assert ("bank" in cluster.refuse(user, "shop", wanted)) is (user == "deployer")
+    assert cluster.draft("both", build_project("shop", wanted)).operations
+    cluster.up("banker", "bank", kind("data", "ledger", shared_with=SHOP))
+    cluster.up(user, "shop", wanted)
+    assert cluster.list_owners("shop") == ["bank"]
+
+
+def test_a_label_consents_for_docker_clients(cluster):
+    """`docker secret create` cannot send `x-dray`."""
+    cluster.up("root", "no-stack", SecretSpec("pw", "pw", labels=(("dray.shared_with", "a,shop"),)))
+    cluster.up("tenant", "shop", SecretSpec("pw", "pw", external=True))
+    cluster.refuse("tenant", "blog", SecretSpec("pw", "pw", external=True))
+
+
+@every_kind
+def test_a_guest_neither_passes_consent_on_nor_inherits(cluster, kind):
+    """The owner stays the owner while it is removed."""
+    cluster.up("root", "bank", kind("data", "ledger", shared_with=SHOP))
+    guest = kind("x", "ledger", shared_with=("*",))
+    cluster.up("tenant", "shop", guest)
+    cluster.refuse("tenant", "blog", kind("x", "ledger", external=True))
+    cluster.down("bank")
+    cluster.up("tenant", "shop", guest)
+    cluster.refuse("tenant", "blog", kind("x", "ledger", external=True))
+    cluster.up("banker", "bank", kind("data", "ledger"))
+    cluster.refuse("tenant", "shop", guest)
+
+
+@every_kind
+@both_roles
+@pytest.mark.parametrize("name", ["bank_data", "shop_eu_data"])
+def test_a_name_cannot_be_claimed_before_its_project_is_deployed(cluster, kind, user, name):
+    """Another user's projects reserve their prefixes."""
+    assert name in cluster.refuse(user, "shop", kind("eu_data", name))
+
+
+@pytest.mark.parametrize("external", [True, False])
+def test_an_admin_does_not_share_by_accident(cluster, external):
+    """Nothing reserved the name when the deployer took it."""
+    cluster.up("deployer", "shop", NetworkSpec("x", "crm_default", external))
+    network = NetworkSpec("default", "crm_default")
+    assert "project shop" in cluster.refuse("root", "crm", network, error=AlreadyExists)
+    cluster.up("root", "crm", replace(network, shared_with=SHOP))
+
+
+def test_default_names_do_not_collide(cluster):
+    """`my` and `my_app` would share data; what is named on purpose is shared."""
+    cluster.up("", "my", VolumeSpec("app_data", "my_app_data"))
+    text = cluster.refuse("", "my_app", VolumeSpec("data", "my_app_data"), error=AlreadyExists)
+    assert "which project my has already" in text
+    cluster.up("", "my_app", NetworkSpec("data", "my_app_data"))
+    cluster.up("", "my_app", VolumeSpec("data", "my_app_data", external=True))
+    cluster.up("", "my_app", VolumeSpec("x", "my_app_data"))
+
+
+@both_roles
+def test_the_data_of_a_removed_project_stays_its_own(cluster, user):
+    """It comes back with the project."""
+    pins = {VolumeKey("bank", "ledger"): VolumePin("bank", "ledger", node_id(1))}
+    cluster.snapshot = replace(cluster.snapshot, volume_pins=pins)
+    cluster.refuse(user, "shop", VolumeSpec("x", "ledger"))
+    cluster.up("banker", "bank", VolumeSpec("x", "ledger"))
+
+
+@pytest.mark.parametrize("kind", [NetworkSpec, VolumeSpec])
+@pytest.mark.parametrize("external", [True, False])
+def test_a_tenant_cannot_name_what_no_project_owns(cluster, kind, external):
+    """It may exist on a node. The error is the same as for another project's."""
+    wanted = kind("x", "pgdata", external)
+    text = cluster.refuse("tenant", "shop", wanted)
+    assert cluster.draft("deployer", build_project("shop", wanted)).operations
+    cluster.up("root", "bank", kind("x", "pgdata"))
+    assert cluster.refuse("tenant", "shop", wanted) == text
+
+
+@both_roles
+@pytest.mark.parametrize(
+    "name",
+    ['{{"bank_data"}}', "ba{{.Service.Labels.x}}", "bank_db-2", "shop_{{.Service.Labels.x}}"],
+)
+def test_placeholders_do_not_hide_a_name(cluster, user, name):
+    """Neither in the guest's name nor in the owner's."""
+    per_replica = VolumeSpec("db", "bank_db-{{.Task.Slot}}")
+    cluster.up("banker", "bank", VolumeSpec("data", "bank_data"), per_replica)
+    cluster.up("banker", "shop_eu", VolumeSpec("data", "shop_eu_data"))
+    cluster.refuse(user, "shop", VolumeSpec("x", name))
+    cluster.up("tenant", "blog", VolumeSpec("x", "{{.Service.Name}}-{{.Task.Slot}}"))
+
+
+def test_a_guest_cannot_move_a_volume(cluster):
+    """Consent is to mount it."""
+    cluster.up("banker", "bank", VolumeSpec("data", "bank_data", shared_with=SHOP))
+    cluster.up("tenant", "shop", VolumeSpec("x", "bank_data"))
+    with pytest.raises(PermissionDenied):
+        move_volume(cluster.snapshot, "shop", "bank_data", "n1", call_as("tenant"))
+    assert move_volume(cluster.snapshot, "bank", "bank_data", "n1", call_as("banker")).operations
+
+
+BORROWED = pytest.mark.parametrize(
+    ("owned", "wanted"),
+    [
+        (NetworkSpec("net", "bank_net"), NetworkSpec("x", "bank_net", external=True)),
+        (NetworkSpec("net", "bank_net"), NetworkSpec("x", "bank_net")),
+        (route(), route("/shop")),
+    ],
+)
+
+
+@BORROWED
+@pytest.mark.parametrize("is_old_record", [True, False])
+def test_without_consent_only_the_next_up_is_refused(cluster, owned, wanted, is_old_record):
+    """Also for projects that an earlier release has stored."""
+    cluster.up("banker", "bank", replace(owned, shared_with=SHOP))
+    cluster.up("tenant", "shop", wanted)
+    cluster.up("tenant", "shop", wanted, image="web:2")
+    if is_old_record:
+        records = {key: replace(old, borrowed=()) for key, old in cluster.snapshot.projects.items()}
+        cluster.snapshot = replace(cluster.snapshot, projects=records)
+    cluster.up("banker", "bank", owned)
+    cluster.refuse("tenant", "shop", wanted)
+    snapshot, call = cluster.snapshot, call_as("tenant")
+    assert projects.scale_services(snapshot, "shop", {"web": 2}, call).operations
+    assert projects.restart_services(snapshot, "shop", (), call).operations
+    assert projects.revert_service(snapshot, "shop", "web", 1, call).operations
+    assert revert_project(snapshot, "shop", call).operations
+    assert cluster.draft("tenant", build_project("shop", wanted), is_partial=True).operations
+
+
+@BORROWED
+def test_what_was_given_up_does_not_come_back(cluster, owned, wanted):
+    """Neither by a revert nor by a partial apply, which the Docker API uses."""
+    cluster.up("banker", "bank", owned)
+    cluster.up("root", "shop", wanted)
+    cluster.up("tenant", "shop")
+    with pytest.raises(PermissionDenied):
+        projects.revert_service(cluster.snapshot, "shop", "web", 1, call_as("tenant"))
+    with pytest.raises(PermissionDenied):
+        revert_project(cluster.snapshot, "shop", call_as("tenant"))
+    with pytest.raises(PermissionDenied):
+        cluster.draft("tenant", build_project("shop", wanted), is_partial=True)
+
+
+@both_roles
+@pytest.mark.parametrize(
+    ("owned", "wanted"),
+    [
+        (route(), route("/login")),
+        (route(), route("/login", scheme=HTTP)),
+        (route("/login"), route("/LOGIN/x")),
+        (route("/login"), route()),
+        (route(), route(host="*.example.test")),
+        (route(host="*.example.test"), route()),
+        (route("/login"), route(host="shop.test", redirect_from=(HOST,))),
+        (route(), route(host="shop.test", redirect_from=("*.example.test",))),
+        (route(host="example.test", redirect_from=(HOST,)), route("/login")),
+    ],
+)
+def test_a_host_name_has_one_owner(cluster, user, owned, wanted):
+    """Names that do not overlap with it stay free."""
+    cluster.up("banker", "bank", owned)
+    assert ("bank" in cluster.refuse(user, "shop", wanted)) is (user == "deployer")
+    cluster.up(user, "shop", route(host=f"a.{HOST}"))
+
+
+@pytest.mark.parametrize(
+    "wanted",
+    [
+        *(
+            route(host=host)
+            for host in (HOST.upper(), f"{HOST}.", f"{HOST}:443", f"{HOST}\n", "sécure.test")
+        ),
+        *(route(host=host) for host in ("", "*", "*.*.test", "a.*.test", "{http.request.host}")),
+        *(route(path) for path in ("/*", "//login", "/{env.HOME}")),
+        route(redirect_from=("{http.request.host}",)),
+        route(headers=(("X-A", "{file./run/dray/ingress/caddy.json}"),)),
+        route(headers=(("{env.HOME}", "a"),)),
+        route(users=(("ann", "{env.HOME}"),)),
+        route(shared_with=("Shop!",)),
+        VolumeSpec("x", "shop_x", shared_with=("a",) * 65),
+        VolumeSpec("x", "shop_x", external=True, shared_with=SHOP),
+    ],
+)
+def test_other_spellings_and_placeholders_are_invalid(cluster, wanted):
+    """The API checks what the loader would have refused or normalized."""
+    assert cluster.refuse("root", "shop", wanted, error=InvalidRequest)
+
+
+@pytest.mark.parametrize(
+    "wanted",
+    [
+        *(
+            route(path)
+            for path in ("/x", "/APPS/ADMIN/y", "/apps/Admin/x", "/apps/%61dmin/x", "/apps/../x")
+        ),
+        route("/apps/crm/x"),
+        route("/apps/deep", scheme=HTTP),
+        route("/apps/shop", certificate="pem"),
+        route(host="shop.test", redirect_from=("*.example.test",)),
+    ],
+)
+def test_consent_covers_only_the_paths_below_its_route(cluster, wanted):
+    """Not the owner's other routes, another guest's, or the certificate."""
+    private = (route(), route("/apps/admin"), route("/apps/deep/admin"))
+    cluster.up("banker", "bank", *private, route("/apps", shared_with=SHOP))
+    cluster.up("root", "crm", route("/apps/crm"))
+    cluster.refuse("tenant", "shop", wanted, SecretSpec("pem", "shop_pem"))
+    cluster.up("tenant", "shop", route("/apps/shop"))
+
+
+def test_the_comparison_of_routes_is_bounded(cluster):
+    """Only new routes on a shared host count."""
+    owned = [route(f"/a{number}", shared_with=SHOP) for number in range(250)]
+    cluster.up("banker", "bank", *owned)
+    wanted = [route(f"/b{number}") for number in range(250)]
+    assert "fewer" in cluster.refuse("tenant", "shop", *wanted, error=ResourceExhausted)
+    cluster.up("tenant", "shop", *wanted[:2])
+    cluster.up("banker", "bank", *owned)
+
+
+def test_a_wildcard_can_be_shared(cluster):
+    """Its owner and the guest both deploy again."""
+    for _ in range(2):
+        cluster.up("banker", "bank", route(host="*.example.test", shared_with=("*",)))
+        cluster.up("tenant", "shop", route())
+    assert (cluster.list_owners("bank"), cluster.list_owners("shop")) == ([], ["bank"])
+
+
+def test_the_owner_of_a_wildcard_takes_no_name_that_was_there_first(cluster):
+    """Its later routes are checked too."""
+    wildcard = route("/a", host="*.example.test", shared_with=("bank",))
+    cluster.up("banker", "bank", route())
+    cluster.up("root", "shop", wildcard)
+    cluster.up("tenant", "shop", wildcard)
+    cluster.refuse("tenant", "shop", route(host="shop.test", redirect_from=("*.example.test",)))
+
+
+def test_the_owner_of_a_wildcard_takes_no_name_that_came_later(cluster):
+    """An admin needs no consent, and may not know of the wildcard."""
+    cluster.up("tenant", "shop", route(host="*.example.test"))
+    cluster.up("root", "bank", route())
+    assert "would take" in cluster.refuse("tenant", "shop", route("/login"))
+
+
+def test_a_guest_adds_no_route_while_the_owner_is_removed(cluster):
+    """An admin's apply hands the name over."""
+    cluster.up("banker", "bank", route("/apps", shared_with=SHOP))
+    cluster.up("tenant", "shop", route("/apps/shop"))
+    cluster.down("bank")
+    cluster.up("tenant", "shop", route("/apps/shop"))
+    cluster.refuse("tenant", "shop", route("/login"))
+    cluster.up("root", "shop", route("/apps/shop"))
+    cluster.up("tenant", "shop", route("/login"))
+
+
+def test_a_host_gets_only_its_owners_certificate(cluster):
+    """Neither a guest's, nor that of an earlier owner until the next one is issued."""
+    proxy = proxy_project("caddy", Acme(), is_everywhere=True)
+    cluster.snapshot = cluster.draft("root", proxy).snapshot_after
+    for name, path in (("bank", ""), ("shop", "/shop")):
+        cluster.up("root", name, route(path, certificate="pem"), SecretSpec("pem", f"{name}_pem"))
+    issuer = required_certificates(cluster.snapshot)[HOST].issuer
+    assert issuer == "secret bank/pem"
+    key = IngressKey(HOST, b"chain", issuer=issuer)
+    cluster.snapshot = replace(cluster.snapshot, ingress_keys={HOST: key})
+    assert list(select_served_keys(cluster.snapshot)) == [key]
+    cluster.down("bank")
+    assert list(select_served_keys(cluster.snapshot)) == []
+
+
+def test_an_admin_does_not_deploy_behind_another_teams_route(cluster):
+    """A path that was claimed early would get the site's logins."""
+    cluster.up("tenant", "shop", route("/login", shared_with=("*",)))
+    for user in ("root", "banker"):
+        cluster.refuse(user, "bank", route(), error=AlreadyExists)
+    cluster.up("banker", "bank", route(shared_with=SHOP))
+
+
+@pytest.mark.parametrize(
+    "wanted",
+    [
+        *(PublishedPort(80, number, mode=PublishMode.HOST) for number in (443, 5432)),
+        PublishedPort(80, 8079, 8081, mode=PublishMode.HOST),
+        PublishedPort(80, 8080, host_ip="127.0.0.3"),
+        PublishedPort(80, 7400),
+    ],
+)
+def test_a_tenants_port_is_nobody_elses(cluster, wanted):
+    """On any node and address."""
+    proxy = proxy_project("caddy", Acme(), is_everywhere=False)
+    cluster.snapshot = cluster.draft("root", proxy).snapshot_after
+    on_host = PublishedPort(5432, 5432, mode=PublishMode.HOST)
+    cluster.up("root", "bank", on_host, PublishedPort(80, 8080, host_ip="127.0.0.2"))
+    assert "belongs to the cluster" in cluster.refuse("tenant", "shop", wanted)
+    cluster.up("tenant", "shop", PublishedPort(80, 8081))
+
+
+@pytest.mark.parametrize(
+    "wanted", [VolumeSpec("x", "ledger"), route(), PublishedPort(80, 81, mode=PublishMode.HOST)]
+)
+def test_concurrent_claims_conflict(cluster, wanted):
+    """Each transaction writes a key that the other one compares."""
+    drafts = [cluster.draft("root", build_project(name, wanted)) for name in ("bank", "shop")]
+    for first, second in (drafts, drafts[::-1]):
+        assert {put.key for put in first.operations} & {item.key for item in second.compares}

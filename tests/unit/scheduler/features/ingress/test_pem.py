@@ -1,0 +1,82 @@
+"""What certificates consist of."""
+
+from __future__ import annotations
+
+import ssl
+from typing import Any
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
+from josepy.json_util import encode_b64jose
+from josepy.jwk import JWKEC
+
+from dray.access.authority import CertificateAuthority, generate_private_key, private_key_to_pem
+from dray.errors import InvalidRequest
+from dray.scheduler.features.ingress.pem import (
+    issue_local_certificate,
+    jwk_thumbprint,
+    parse_certificate_secret,
+    validity_period,
+)
+
+NOW_S = 1_800_000_000.0
+
+
+def test_the_thumbprint_is_that_of_the_standard() -> None:
+    """As another implementation of RFC 7638 has it."""
+    key = generate_private_key()
+    assert jwk_thumbprint(key) == encode_b64jose(JWKEC(key=key).thumbprint())
+
+
+def test_a_secret_may_have_certificate_and_key_in_any_order() -> None:
+    """What does not belong together, or to the name, is refused."""
+    authority = CertificateAuthority.new(NOW_S)
+    chain, key = issue_local_certificate(authority, "*.example.com", NOW_S)
+    whole = chain + authority.pem
+    for content in (whole + key, key + b"\n" + whole):
+        assert parse_certificate_secret(content, "a.example.com", NOW_S)[1].strip() == key.strip()
+    for content, host, now_s in (
+        (chain, "a.example.com", NOW_S),
+        (chain + private_key_to_pem(generate_private_key()), "a.example.com", NOW_S),
+        (chain + key, "a.b.example.com", NOW_S),
+        (chain + key, "a.example.com", NOW_S * 2),
+        (b"nothing", "a.example.com", NOW_S),
+    ):
+        with pytest.raises(InvalidRequest):
+            parse_certificate_secret(content, host, now_s)
+    assert validity_period(chain)[1] > NOW_S
+
+
+def test_proxies_get_nothing_of_a_secret_that_they_could_refuse() -> None:
+    """They would refuse the certificates of everybody with it."""
+    authority = CertificateAuthority.new(NOW_S)
+    chain, key = issue_local_certificate(authority, "a.example.com", NOW_S)
+    note = "friendlyName: Köln\n".encode("latin-1")
+    assert parse_certificate_secret(note + key + note + chain + note, "a.example.com", NOW_S) == (
+        chain,
+        key,
+    )
+    unusual: Any = ec.generate_private_key(ec.SECP256K1())
+    certificate = authority.issue_host_certificate(
+        unusual.public_key(), "a.example.com", NOW_S, valid_s=60.0
+    )
+    for content in (certificate + private_key_to_pem(unusual), chain + authority.pem * 10 + key):
+        with pytest.raises(InvalidRequest):
+            parse_certificate_secret(content, "a.example.com", NOW_S)
+
+
+def test_an_rsa_pss_certificate_is_refused() -> None:
+    """The library loads its key as plain RSA, but Caddy cannot."""
+    key: Any = rsa.generate_private_key(65_537, 2_048)
+    plain = CertificateAuthority.new(NOW_S).issue_host_certificate(
+        key.public_key(), "a.test", NOW_S, valid_s=60.0
+    )
+    assert parse_certificate_secret(plain + private_key_to_pem(key), "a.test", NOW_S)[0] == plain
+    # The key's algorithm, rsaEncryption, becomes RSASSA-PSS. PSS has no NULL parameter, so an empty
+    # sequence keeps the length.
+    der = ssl.PEM_cert_to_DER_cert(plain.decode()).replace(
+        bytes.fromhex("2a864886f70d0101010500"), bytes.fromhex("2a864886f70d01010a3000")
+    )
+    content = ssl.DER_cert_to_PEM_cert(der).encode() + private_key_to_pem(key)
+    with pytest.raises(InvalidRequest, match="of a type that browsers reject"):
+        parse_certificate_secret(content, "a.test", NOW_S)

@@ -1,0 +1,40 @@
+"""Requests wait for as long as a service may need to replace a container."""
+
+from __future__ import annotations
+
+import pytest
+
+from dray.model import ContainerSpec, Healthcheck, HealthcheckKind, ImageOptions
+from dray.scheduler.state.core.ingress.routes import ingress_targets, request_wait_s
+from tests.builders import a_service
+from tests.unit.scheduler.features.ingress.test_wanted import with_routes
+
+
+@pytest.mark.parametrize(
+    ("stop_grace_s", "check", "wait_s"),
+    [
+        (10.0, None, 40),
+        (60.5, None, 91),
+        (10.0, Healthcheck(), 100),
+        (10.0, Healthcheck(HealthcheckKind.DISABLED), 40),
+        (10.0, Healthcheck(interval_s=1.0), 40),
+        (10.0, Healthcheck(interval_s=5.0, retries=2, start_period_s=120.0), 140),
+        (10.0, Healthcheck(start_period_s=3_600.0), 300),
+    ],
+)
+def test_the_wait_covers_a_stop_and_a_start(
+    stop_grace_s: float, check: Healthcheck | None, wait_s: int
+) -> None:
+    """A start may take until the health check gives up, and at least 30 s."""
+    container = ContainerSpec(ImageOptions("web:1"), stop_grace_s=stop_grace_s, healthcheck=check)
+    assert request_wait_s(a_service(container=container)) == wait_s
+
+
+def test_requests_to_a_stopped_service_fail_soon() -> None:
+    """Other replica counts make no difference, so scaling reloads no proxy."""
+    assert [request_wait_s(a_service(replicas=count)) for count in (0, 1, 9)] == [10, 40, 40]
+
+
+def test_the_proxies_get_the_wait_with_each_route() -> None:
+    """The leader computes it, since nodes know only their own tasks' specs."""
+    assert {target.wait_s for target in ingress_targets(with_routes())} == {40}

@@ -1,0 +1,371 @@
+"""A failover happens, and is promised, only if its rules allow it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.replication import (
+    LeaseState,
+    PoolSnapshot,
+    PoolVolume,
+    ReplicaReport,
+    WriteLease,
+)
+from dray.model import Availability, Mount, MountKind, NodeCondition, SlotKey
+from dray.scheduler.features.volumes.core.health import (
+    GroupHealth,
+    HolderHealth,
+    ImageCheck,
+    describe_volumes,
+    find_problem,
+)
+from dray.scheduler.features.volumes.core.leases import (
+    choose_witnesses,
+    is_armed,
+    measure_stopped_s,
+)
+from dray.scheduler.features.volumes.core.promotion import (
+    Takeover,
+    choose_takeover,
+    explain_excess_loss,
+    is_failover_due,
+)
+from dray.scheduler.planning.replication.drains import explain_immovable, list_movable_volumes
+from dray.scheduler.planning.replication.groups import list_group_images, list_groups
+from dray.scheduler.planning.replication.remains import with_remains
+from dray.scheduler.store.core.records import SchedulerRecord
+from dray.scheduler.store.core.snapshot import VolumeKey
+from tests.builders import a_record, an_id, node_id, reserving
+from tests.unit.scheduler.features.volumes.test_core import LINEAGE, NOW_S, cluster, service
+
+N1, N2, N3, N4 = map(node_id, (1, 2, 3, 4))
+DATA = VolumeKey("shop", "shop_data")
+LEASE = WriteLease(b"a", (N2, N3), is_acquired=True)
+ANONYMOUS = frozenset({(SlotKey("shop", "db", 1), "/data/pg")})
+
+
+def group_of(view):
+    """Return the group of shop/data."""
+    return list_groups(view.snapshot)[0]
+
+
+def with_state(view, **changes):
+    """Change the stored state of shop/data."""
+    pin = view.snapshot.volume_pins[DATA]
+    pins = {DATA: replace(pin, replication=replace(pin.replication, **changes))}
+    return replace(view, snapshot=replace(view.snapshot, volume_pins=pins))
+
+
+def with_node(view, node, **changes):
+    """Change what the leader has observed of a node."""
+    nodes = {**view.observed.nodes, node: replace(view.observed.nodes[node], **changes)}
+    return replace(view, observed=replace(view.observed, nodes=nodes))
+
+
+def with_record(view, node, **changes):
+    """Change a node's record."""
+    nodes = {**view.snapshot.nodes, node: replace(view.snapshot.nodes[node], **changes)}
+    return replace(view, snapshot=replace(view.snapshot, nodes=nodes))
+
+
+def with_managers(view, *nodes, store_signer="ca"):
+    """Make nodes managers; without a signer, their etcd is external."""
+    for node in nodes:
+        view = with_record(view, node, is_manager=True)
+    schedulers = {an_id(1): SchedulerRecord(an_id(1), "n1:7400", store_signer=store_signer)}
+    return replace(view, snapshot=replace(view.snapshot, schedulers=schedulers))
+
+
+def protected(spec=None):
+    """Return a cluster in which shop/data on n1 has a lease, a replica on n2, and may lose 60 s."""
+    view = with_state(cluster(spec or service()), holders=(N2,), leases=(LEASE,))
+    return with_node(view, N1, has_reported_all_volumes=True)
+
+
+def lose(view, node=N1, for_s=100.0, **changes):
+    """Let a node be down."""
+    return with_node(
+        view, node, condition=NodeCondition.DOWN, condition_since_unix_s=NOW_S - for_s, **changes
+    )
+
+
+def store_remains(view):
+    """Store what the leader knows of n1, and return the view of a leader that knows nothing."""
+    group = group_of(view)
+    state = with_remains(view, group, group.volumes[0].state)
+    view = with_state(
+        view,
+        anonymous_paths=state.anonymous_paths,
+        has_host_outlived_daemon=state.has_host_outlived_daemon,
+    )
+    return with_node(
+        view, N1, has_reported_all_volumes=False, anonymous_data=frozenset(), is_host_up=None
+    )
+
+
+def take_over(view, stopped_s, **ages_s):
+    """Choose among replicas of these ages, by node name."""
+    reports = {
+        node_id(int(name[1])): ReplicaReport(
+            (PoolVolume("shop_data", snapshots=(PoolSnapshot(name, LINEAGE, age_s),)),)
+        )
+        for name, age_s in ages_s.items()
+    }
+    return choose_takeover(view, group_of(view), list(reports), reports, stopped_s)
+
+
+def describe(view, age_s=5.0):
+    """Return shop/data as `volume ls` gets it."""
+    return next(describe_volumes(view, group_of(view), {N2: age_s}, ""))
+
+
+def problem_of(view, **fields):
+    """Return the problem of shop/data, whose replica is 5 s old."""
+    health = GroupHealth({N2: HolderHealth(95.0, is_synced=True)}, **fields)
+    return find_problem(view, group_of(view), health, 100.0)
+
+
+# ---- the rules of a failover
+
+
+@pytest.mark.parametrize(("ages_s", "best"), [((9.0, 30.0), N2), ((30.0, 9.0), N3)])
+def test_the_newest_replica_takes_over(ages_s, best) -> None:
+    """Its loss is its age at the end of the lease."""
+    takeover = take_over(lose(protected()), 2.0, n2=ages_s[0], n3=ages_s[1])
+    assert (takeover.node_id, takeover.loss_max_s) == (best, 7.0)
+
+
+@pytest.mark.parametrize(("count", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4)])
+def test_a_lease_is_revoked_when_the_other_witnesses_cannot_renew_it(count, needed) -> None:
+    """It ended with the most recent renewal that every quorum depends on."""
+    lease = WriteLease(b"a", tuple(map(node_id, range(2, count + 2))), is_acquired=True)
+
+    def measure(revoked_count):
+        reports = {
+            node: {lease.lease_id: LeaseState("", is_revoked=i < revoked_count, silent_s=30.0 - i)}
+            for i, node in enumerate(lease.witnesses)
+        }
+        return measure_stopped_s([lease], reports)
+
+    assert measure(needed - 1) is None
+    assert measure(needed) == measure(count) == 21.0 - needed
+
+
+def test_every_lease_that_may_be_enforced_must_be_revoked() -> None:
+    """One that was never acquired, or that has no witnesses, stops nothing."""
+    later = WriteLease(b"b", (N4,))
+    reports = {n: {LEASE.lease_id: LeaseState("", False, True, 30.0)} for n in (N2, N3)}
+    assert measure_stopped_s([LEASE, later], reports) is None
+    reports[N4] = {later.lease_id: LeaseState("", False, True, 13.0)}
+    assert measure_stopped_s([LEASE, later], reports) == 3.0
+    assert not is_armed([later])
+    assert not is_armed([LEASE, WriteLease(b"c")])
+
+
+@pytest.mark.parametrize(("loss_s", "is_refused"), [(60.0, False), (60.1, True), (None, True)])
+def test_the_loss_is_at_most_volume_loss(loss_s, is_refused) -> None:
+    """An unknown one is too much."""
+    view = lose(protected())
+    reason = explain_excess_loss(view, group_of(view), Takeover(N2, PoolSnapshot(), loss_s))
+    assert bool(reason) is is_refused
+
+
+@pytest.mark.parametrize(("down_s", "is_due"), [(0.0, False), (44.9, False), (45.0, True)])
+@pytest.mark.parametrize("is_clusters", [False, True])
+def test_a_failover_waits_for_the_failover_delay(down_s, is_due, is_clusters) -> None:
+    """That of the service, or else the cluster's."""
+    spec = service()
+    if is_clusters:
+        view = protected()
+        record = replace(view.snapshot.cluster, failover_delay_s=45.0)
+        view = replace(view, snapshot=replace(view.snapshot, cluster=record))
+    else:
+        view = protected(replace(spec, dray=replace(spec.dray, failover_delay_s=45.0)))
+    view = lose(view, for_s=down_s)
+    assert is_failover_due(view, group_of(view)) is is_due
+
+
+def test_no_failover_is_due_without_volume_loss_or_while_the_node_is_not_down() -> None:
+    """A daemon that restarts is not a lost node."""
+    restarting = with_node(protected(), N1, condition=NodeCondition.AGENT_DOWN)
+    for view in (protected(), restarting, lose(protected(service(loss_max_s=0.0)))):
+        assert not is_failover_due(view, group_of(view))
+
+
+# ---- a host that outlives its daemon
+
+
+def test_nothing_fails_over_while_the_host_is_up() -> None:
+    """A user may recover, but is told no bound of the loss."""
+    view = lose(protected(), is_host_up=True)
+    assert not is_failover_due(view, group_of(view))
+    assert "n1 is still up" in problem_of(view)
+    assert "`dray volume recover shop/data`" in problem_of(view)
+    assert not describe(view).is_failover_armed
+    assert take_over(view, 20.0, n2=30.0).loss_max_s is None
+
+
+@pytest.mark.parametrize(("is_host_up", "is_due"), [(None, False), (False, True)])
+def test_a_later_leader_needs_evidence_that_such_a_host_is_off(is_host_up, is_due) -> None:
+    """Its peers may have forgotten it."""
+    view = with_node(store_remains(lose(protected(), is_host_up=True)), N1, is_host_up=is_host_up)
+    assert is_failover_due(view, group_of(view)) is is_due
+
+
+@pytest.mark.parametrize(("silent_s", "is_due"), [(3.0, False), (29.9, False), (30.0, True)])
+@pytest.mark.parametrize("condition", [NodeCondition.DOWN, NodeCondition.AGENT_DOWN])
+def test_such_a_host_is_not_off_because_its_link_is_down_briefly(condition, silent_s, is_due):
+    """Its writer may have no fence, also before the node counts as down."""
+    view = with_node(lose(protected(), for_s=15.0, is_host_up=True), N1, condition=condition)
+    view = lose(store_remains(view), is_host_up=False, host_silent_since_unix_s=NOW_S - silent_s)
+    assert is_failover_due(view, group_of(view)) is is_due
+    assert ("must be silent for 30s" in (problem_of(view) or "")) is not is_due
+
+
+@pytest.mark.parametrize(("away_s", "is_host_up"), [(14.9, True), (100.0, False), (100.0, None)])
+def test_a_host_that_powers_off_after_its_daemon_fails_over_at_once(away_s, is_host_up) -> None:
+    """It was not seen up for long."""
+    view = lose(protected(), for_s=away_s, is_host_up=is_host_up)
+    view = store_remains(with_node(view, N1, condition=NodeCondition.AGENT_DOWN))
+    view = lose(view, is_host_up=False, host_silent_since_unix_s=NOW_S - 1.0)
+    assert is_failover_due(view, group_of(view))
+
+
+def test_a_host_that_was_never_found_up_fails_over_without_evidence() -> None:
+    """All nodes have rebooted, and it has not; what was stored ends when it connects."""
+    view = with_state(protected(), has_host_outlived_daemon=True)
+    view = lose(store_remains(view))
+    assert is_failover_due(view, group_of(view))
+
+
+@pytest.mark.parametrize(("silent_s", "loss_s"), [(3.0, 297.0), (290.0, 20.0)])
+def test_the_loss_counts_until_the_host_fell_silent(silent_s, loss_s) -> None:
+    """If its fence was dead, it wrote beyond the end of its lease."""
+    view = lose(protected(), is_host_up=False, host_silent_since_unix_s=NOW_S - silent_s)
+    assert take_over(view, 280.0, n2=300.0).loss_max_s == loss_s
+
+
+# ---- anonymous volumes
+
+
+def test_files_in_an_anonymous_volume_are_a_problem_before_the_node_is_lost() -> None:
+    """Also without `volume_loss`, since the replicas lack them."""
+    view = with_node(protected(), N1, anonymous_data=ANONYMOUS)
+    assert not describe(view).is_failover_armed
+    assert problem_of(view).startswith("it would not fail over: the files in /data/pg of shop/db")
+    view = with_node(protected(service(loss_max_s=0.0)), N1, anonymous_data=ANONYMOUS)
+    assert problem_of(view).startswith("its replicas are incomplete: the files in /data/pg")
+
+
+def test_files_in_an_anonymous_volume_are_never_left_behind() -> None:
+    """Not by a move, a drain, a failover or a recovery, also under a later leader."""
+    view = store_remains(with_node(protected(), N1, anonymous_data=ANONYMOUS))
+    assert "/data/pg" in explain_immovable(group_of(view))
+    assert not list_movable_volumes(view.snapshot, N1)
+    assert choose_witnesses(view, group_of(view), (), (), ()) == ()
+    view = lose(view)
+    assert not is_failover_due(view, group_of(view))
+    assert "/data/pg" in problem_of(view)
+    assert "/data/pg" in take_over(view, None, n2=5.0)
+
+
+@pytest.mark.parametrize(
+    ("mount", "is_blocked"),
+    [
+        (Mount(MountKind.TMPFS, "", "/data/pg/"), False),
+        (Mount(MountKind.VOLUME, "data", "/data/pg"), False),
+        (Mount(MountKind.VOLUME, "", "/data/pg"), True),
+        (Mount(MountKind.TMPFS, "", "/data"), True),
+    ],
+)
+def test_another_mount_at_that_path_ends_the_problem(mount, is_blocked) -> None:
+    """Also while the node is down, which is how a user gives those files up."""
+    view = lose(store_remains(with_node(protected(), N1, anonymous_data=ANONYMOUS)))
+    spec = service()
+    container = replace(spec.task.container, mounts=(*spec.task.container.mounts, mount))
+    record = a_record(replace(spec, task=replace(spec.task, container=container)))
+    services = dict.fromkeys(view.snapshot.services, record)
+    view = replace(view, snapshot=replace(view.snapshot, services=services))
+    assert isinstance(take_over(view, None, n2=5.0), str) is is_blocked
+
+
+@pytest.mark.parametrize("slot", [SlotKey("shop", "web", 1), SlotKey("shop", "db", 2)])
+def test_the_anonymous_volumes_of_other_slots_are_harmless(slot) -> None:
+    """Those of another service, and those that a scale-down has left."""
+    view = with_node(protected(), N1, anonymous_data=frozenset({(slot, "/cache")}))
+    assert (describe(view).is_failover_armed, problem_of(view)) == (True, "")
+
+
+# ---- the promise
+
+
+@pytest.mark.parametrize(
+    ("view", "cause"),
+    [
+        (with_record(protected(), N2, availability=Availability.PAUSE), "n2 is paused"),
+        (protected(service(reservations=reserving(1_000))), "n2 lacks free CPU or memory"),
+        (lose(protected(), N2), "does not respond"),
+        (lose(protected(), N3), "its witness n3 does not respond"),
+        (with_managers(protected(), N1), "n1 is the only manager"),
+        (with_managers(protected(), N1, N2), "no quorum without n1; add a third"),
+        (lose(with_managers(protected(), N1, N2, N4), N4), "no quorum without n1; n4 does not"),
+        (protected(service(sources=("data", "cache"))), "also need shop/cache"),
+    ],
+)
+def test_whatever_would_prevent_a_failover_is_a_problem_now(view, cause) -> None:
+    """And `volume ls` does not say `failover`."""
+    volume = describe(view)
+    assert not volume.is_failover_armed
+    assert cause in volume.failover_obstacle
+    assert cause in problem_of(view)
+
+
+@pytest.mark.parametrize(
+    "view",
+    [
+        protected(),
+        with_managers(protected(), N4),
+        with_managers(protected(), N1, N2, N3),
+        with_managers(protected(), N1, N2, store_signer=""),
+        lose(protected(), N4),
+    ],
+)
+def test_a_failover_that_would_happen_is_promised(view) -> None:
+    """There is no problem then."""
+    assert (describe(view).is_failover_armed, problem_of(view)) == (True, "")
+
+
+def test_the_promise_includes_the_writes_of_one_more_lease() -> None:
+    """A node that is cut off writes for another 10 s."""
+    assert describe(protected(), 50.0).is_failover_armed
+    assert "may lack 1m1s" in describe(protected(), 50.5).failover_obstacle
+
+
+@pytest.mark.parametrize(
+    "view", [lose(protected(), N3, for_s=5.0), with_state(protected(), leases=())]
+)
+def test_a_passing_obstacle_ends_the_promise_but_is_no_problem_yet(view) -> None:
+    """A witness restarts, or the lease is about to be acquired."""
+    assert not describe(view).is_failover_armed
+    since_s = None if group_of(view).volumes[0].state.leases else 99.0
+    assert problem_of(view, unarmed_since_s=since_s) is None
+
+
+def test_no_failover_is_promised_to_a_node_without_the_image() -> None:
+    """The stored problem carries that to `volume ls`."""
+    problem = problem_of(protected(), image_checks={N2: ImageCheck((), "cannot pull db", 1)})
+    volume = describe(with_state(protected(), problem=problem))
+    assert (volume.is_failover_armed, volume.failover_obstacle) == (False, "n2 cannot pull db")
+
+
+def test_no_failover_is_promised_before_the_holder_has_pulled_the_images() -> None:
+    """A deployment would otherwise end before the pull has failed."""
+    view = protected()
+    images = list_group_images(view.snapshot, group_of(view))
+    obstacles = [
+        next(describe_volumes(view, group_of(view), {N2: 5.0}, "", checks)).failover_obstacle
+        for checks in ({}, {N2: ImageCheck(images, "cannot pull db")}, {N2: ImageCheck(images)})
+    ]
+    assert obstacles == ["n2 has yet to pull the images", "n2 cannot pull db", ""]

@@ -1,0 +1,63 @@
+"""A volume that a job or a stopped service mounts is not presented as unused."""
+
+from __future__ import annotations
+
+import pytest
+
+from dray.cli.storage.core import NodeVolume, plan_prune
+from dray.cli.views.storage import VolumesView, prune_lines, removal_line
+from dray.scheduler.features.volumes.core.mounts import with_mounting_services
+from dray.views import StorageAnswer, StoredVolume
+from tests.unit.dray.compose.test_export import load_project
+from tests.unit.scheduler.commands.test_ownership import Cluster
+
+FILE = """
+services:
+  db: {image: db, volumes: ["data:/data", /cache], deploy: {replicas: 0}}
+  nightly: {image: job, volumes: ["data:/data"], x-dray: {schedule: "@daily"}}
+  web: {image: web, volumes: ["data:/data", "slot:/slot"]}
+volumes: {data: , spare: , slot: {name: "shop_s{{.Task.Slot}}"}}
+"""
+ALL = ("shop/db (stopped)", "shop/nightly (job)", "shop/web")
+DATA = StoredVolume("shop_data", project="shop", key="data", users=("shop/web.1",))
+ANONYMOUS = StoredVolume("a" * 64, project="shop", key="db.1.x7k2mq@/cache")
+
+
+def annotate(*volumes):
+    """Return volumes as the scheduler lists them."""
+    snapshot = Cluster().draft("root", load_project(FILE)).snapshot_after
+    return with_mounting_services(snapshot, volumes)
+
+
+@pytest.mark.parametrize(
+    ("volume", "services"),
+    [
+        (DATA, ALL),
+        (StoredVolume("shop_data"), ALL),
+        (StoredVolume("shop_data", project="shop", key="data", is_stale=True), ()),
+        (StoredVolume("shop_spare", project="shop", key="spare"), ()),
+        (StoredVolume("shop_s1", project="shop", key="slot"), ("shop/web",)),
+        (ANONYMOUS, ("shop/db (stopped)",)),
+    ],
+)
+def test_the_scheduler_names_the_services_that_mount_a_volume(volume, services):
+    """By Docker's name, or by the key if the name is a template."""
+    assert annotate(volume)[0].mounted_by == services
+
+
+def test_the_list_shows_services_that_have_no_container():
+    """In JSON, `used_by` still has only containers."""
+    view = VolumesView([NodeVolume("host1", *annotate(DATA))], 0.0)
+    assert view.table().rows[0][-1] == "shop/web.1, shop/db (stopped), shop/nightly (job)"
+    (item,) = view.to_json()
+    assert (item["used_by"], item["mounted_by"]) == (["shop/web.1"], list(ALL))
+
+
+def test_a_removal_names_the_services_and_a_prune_spares_named_volumes():
+    """The user reads these lines before confirming."""
+    named, anonymous = annotate(StoredVolume("shop_data", project="shop", key="data"), ANONYMOUS)
+    assert removal_line("host1", named) == f"shop/data on host1; still mounted by {', '.join(ALL)}"
+    storage = {"host1": StorageAnswer(volumes=(named, anonymous))}
+    (plan,) = plan_prune(storage, (), is_all=True, with_volumes=True)
+    assert plan.volumes == (anonymous,)
+    assert prune_lines(plan)[-1].endswith("; still mounted by shop/db (stopped)")

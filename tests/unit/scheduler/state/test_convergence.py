@@ -1,0 +1,183 @@
+"""A service converges when nodes confirm its ports, and is blocked when waiting cannot help."""
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.port_reports import PortRefusal, ServicePorts, digest_ports
+from dray.model import (
+    UNPUBLISHED,
+    AttemptReport,
+    AttemptState,
+    Dependency,
+    DependencyCondition,
+    Fault,
+    FaultKind,
+    Health,
+    NetworkMode,
+    NodeCondition,
+    PublishedPort,
+    PublishMode,
+    RestartCondition,
+    RestartPolicy,
+)
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.state.core.port_status import CONFIRMATION_TIMEOUT_S
+from tests.builders import (
+    a_key,
+    a_node,
+    a_port,
+    a_record,
+    a_service,
+    a_slot,
+    a_snapshot,
+    a_task,
+    node_id,
+    task_id,
+)
+
+PORTS = (a_port(80, 22),)
+IN_USE = "port 22/tcp is used by another program on the host"
+OLD_NODE = NodeObservation(NodeCondition.READY, 0.0)
+HEALTHY = AttemptReport(task_id(1), 1, AttemptState.RUNNING, health=Health.HEALTHY)
+
+
+def reporting(ports=PORTS, refused=(), busy=()):
+    """Return a node that has these ports of shop/web in its table."""
+    refusals = tuple(PortRefusal(port, IN_USE) for port in refused)
+    service_ports = {a_key(): ServicePorts(a_key(), digest_ports(ports), refusals)} if ports else {}
+    return replace(OLD_NODE, service_ports=service_ports, busy_ports=busy)
+
+
+BUSY = reporting(refused=["22/tcp"], busy=("22/tcp",))
+OLD_BUSY = replace(
+    OLD_NODE, faults=(Fault(FaultKind.NETWORK_BROKEN, 0.0, f"shop/web{UNPUBLISHED}{IN_USE}"),)
+)
+
+
+def view(specs, tasks, reports, nodes=(OLD_NODE,), notes=None, now_unix_s=1.0):
+    """Return the view of the first service, with all tasks on node 1."""
+    records = [a_record(spec) for spec in specs]
+    numbers = range(1, len(nodes) + 1)
+    snapshot = a_snapshot(records, {1: tasks}, nodes=map(a_node, numbers))
+    observed = ObservedState(
+        dict(zip(map(node_id, numbers), nodes, strict=True)),
+        {report.task_id: report for report in reports},
+    )
+    leader = LeaderState(observed, planning_notes=notes or {})
+    return ClusterState(snapshot, TaskIndex(snapshot), leader, now_unix_s).service_view(records[0])
+
+
+def view_web(*nodes, ports=PORTS, **options):
+    """Return the view of a service with one healthy task."""
+    return view([a_service(ports=ports)], [a_task(1)], [HEALTHY], nodes, **options)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "is_converged", "is_blocked", "lacking"),
+    [
+        pytest.param([reporting(), OLD_NODE], True, False, 0, id="confirmed"),
+        pytest.param([reporting(), reporting(())], False, False, 1, id="not seen yet"),
+        pytest.param([reporting((a_port(81, 22),))], False, False, 1, id="old target"),
+        pytest.param([reporting(), BUSY], True, False, 1, id="busy on one node"),
+        pytest.param([BUSY, BUSY], False, True, 2, id="busy on all"),
+        pytest.param([BUSY, replace(BUSY, busy_ports=())], False, False, 2, id="only just"),
+        pytest.param([BUSY, reporting(())], False, False, 2, id="one may yet publish"),
+        pytest.param([BUSY, OLD_BUSY], False, False, 2, id="an older node cannot tell"),
+        pytest.param([replace(BUSY, condition=NodeCondition.DOWN)], False, False, 0, id="stale"),
+    ],
+)
+def test_ports_are_judged_by_what_nodes_report(nodes, is_converged, is_blocked, lacking):
+    """Only a port that other programs keep on every node blocks."""
+    service = view_web(*nodes)
+    assert (service.is_converged, bool(service.blocked_reason)) == (is_converged, is_blocked)
+    assert service.unpublished_nodes == lacking
+
+
+def test_a_slow_node_delays_a_deployment_only_for_a_while():
+    """Then it is a warning, unless no node has confirmed."""
+    late = {"now_unix_s": CONFIRMATION_TIMEOUT_S}
+    service = view_web(reporting(), reporting(()), **late)
+    assert service.is_converged
+    assert service.problems[0].startswith("not published on node n2")
+    assert not view_web(reporting(()), **late).is_converged
+
+
+def test_a_removed_port_is_waited_for():
+    """It is still open."""
+    assert not view_web(reporting(), ports=()).is_converged
+    assert view_web(reporting(()), ports=()).is_converged
+
+
+def test_ports_on_the_addresses_of_different_nodes_are_published():
+    """Each node refuses one of them."""
+    nodes = reporting(refused=["10.0.0.2:22/tcp"]), reporting(refused=["10.0.0.1:22/tcp"])
+    assert view_web(*nodes).is_converged
+
+
+@pytest.mark.parametrize("is_stopping", [True, False])
+def test_a_stopping_container_is_not_another_program(is_stopping):
+    """One in the host's network frees its port soon."""
+    old = a_service("old")
+    old = replace(old, task=replace(old.task, network_mode=NetworkMode.HOST))
+    tasks = [a_task(1), a_task(2, a_slot(1, "old"), stop=is_stopping)]
+    service = view([a_service(ports=PORTS), old], tasks, [HEALTHY], [BUSY])
+    assert bool(service.blocked_reason) != is_stopping
+
+
+@pytest.mark.parametrize("busy", [(), ("22/tcp",)])
+def test_a_port_in_host_mode_blocks_while_it_is_busy(busy):
+    """The task's reason outlasts the conflict until its next try."""
+    spec = a_service(ports=(PublishedPort(80, 22, mode=PublishMode.HOST),))
+    report = AttemptReport(task_id(1), 1, AttemptState.PENDING, reason=IN_USE)
+    service = view([spec], [a_task(1)], [report], [reporting((), busy=busy)])
+    assert bool(service.blocked_reason) == bool(busy)
+
+
+def depending(name, on, condition=DependencyCondition.HEALTHY, **options):
+    """Return a service with one dependency."""
+    return replace(a_service(name), depends_on=(Dependency(on, condition, **options),))
+
+
+def view_dependent(specs, report, waiting=("web",)):
+    """Return the view of the first service; db has one task, and no restart policy."""
+    db = a_service("db")
+    db = replace(db, task=replace(db.task, restart=RestartPolicy(RestartCondition.NONE)))
+    notes = {f"shop/{name}": "waits for a task of db to run" for name in waiting}
+    return view([*specs, db], [a_task(1, a_slot(1, "db"))], [report], notes=notes)
+
+
+FAILED = AttemptReport(task_id(1), 1, AttemptState.FAILED)
+
+
+@pytest.mark.parametrize(
+    ("report", "blocked_conditions"),
+    [
+        (FAILED, {"STARTED", "HEALTHY"}),
+        (replace(FAILED, next_attempt_unix_s=5.0), set()),
+        (replace(FAILED, state=AttemptState.COMPLETED), {"HEALTHY"}),
+        (replace(HEALTHY, health=Health.NONE), {"HEALTHY"}),
+        (replace(HEALTHY, health=Health.STARTING), set()),
+        (replace(HEALTHY, health=Health.UNHEALTHY), set()),
+    ],
+)
+def test_a_dependency_blocks_when_it_can_never_meet_its_condition(report, blocked_conditions):
+    """One that is restarted, or may recover, is waited for."""
+    assert blocked_conditions == {
+        name
+        for name in ("STARTED", "HEALTHY")
+        if view_dependent(
+            [depending("web", "db", DependencyCondition[name])], report
+        ).blocked_reason
+    }
+
+
+def test_only_a_service_that_waits_is_blocked():
+    """Also through another one; not by an optional dependency."""
+    chain = [depending("web", "api"), depending("api", "db")]
+    assert "depends on db" in view_dependent(chain, FAILED, ("web", "api")).blocked_reason
+    assert not view_dependent(chain, FAILED, ("web",)).blocked_reason
+    assert not view_dependent([depending("web", "db")], FAILED, ()).blocked_reason
+    assert not view_dependent([depending("web", "db", required=False)], FAILED).blocked_reason

@@ -1,0 +1,137 @@
+"""A route counts as deployed when every serving proxy has loaded it."""
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.ingress import PROXY
+from dray.cluster.node_messages import LoadedRoutes
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    IngressRoute,
+    NodeCondition,
+    ServiceExtensions,
+    SlotKey,
+)
+from dray.scheduler.features.projects.core.problems import list_service_symptoms
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.ingress.routes import digest_routes, ingress_targets
+from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.state.core.unconfirmed_routes import describe_unconfirmed_routes
+from dray.scheduler.store.core.records import IngressKey
+from tests.builders import (
+    a_key,
+    a_record,
+    a_service,
+    a_snapshot,
+    a_task,
+    node_id,
+)
+
+OPEN = (IngressRoute("bank.test", 80),)
+CLOSED = (replace(OPEN[0], users=(("bob", "hash"),)),)
+OWN = (replace(OPEN[0], certificate="tls"),)
+PROXY_TASK = a_task(1, SlotKey(PROXY.project, PROXY.service, 1))
+NOT_IN_FORCE = "its routes are not in force on n1"
+
+
+def describe(wanted, loaded, error="", state=AttemptState.RUNNING, rejection=""):
+    """Compare shop/web's routes with those of one proxy; None: its node is too old to report."""
+    routes = None if loaded is None else LoadedRoutes(a_key(), digest_routes(loaded), rejection)
+    return describe_state(make_snapshot(wanted), routes, error, state)
+
+
+def make_snapshot(routes, key=None):
+    """Return a cluster with one proxy, and shop/web with these routes and a stored certificate."""
+    record = a_record(a_service(dray=ServiceExtensions(ingress=routes)))
+    snapshot = a_snapshot([record], {1: [PROXY_TASK]})
+    return replace(snapshot, ingress_keys={key.name: key} if key else {})
+
+
+def observe(loaded, error="", state=AttemptState.RUNNING):
+    """Return what the leader knows, given the proxy's report."""
+    routes = loaded and {a_key(): loaded}
+    node = NodeObservation(NodeCondition.READY, 0.0, routes=routes, ingress_error=error)
+    attempts = {PROXY_TASK.task_id: AttemptReport(PROXY_TASK.task_id, 1, state)}
+    return ObservedState({node_id(1): node}, attempts)
+
+
+def describe_state(snapshot, *report):
+    """Return the causes for shop/web."""
+    observed = observe(*report)
+    return describe_unconfirmed_routes(snapshot, observed, TaskIndex(snapshot), a_key())
+
+
+@pytest.mark.parametrize(("wanted", "loaded"), [(OPEN, ()), (CLOSED, OPEN), ((), OPEN)])
+def test_a_new_changed_or_removed_route_waits_for_the_proxy(wanted, loaded):
+    """With the proxy's reason, if it has one. The rejection of earlier routes does not count."""
+    assert describe(wanted, loaded, rejection="old") == {f"{NOT_IN_FORCE} yet": False}
+    assert describe(wanted, loaded, "no port") == {
+        f"{NOT_IN_FORCE}, whose proxy rejects its configuration: no port": False
+    }
+
+
+def test_rejected_routes_are_final():
+    """The cause is the proxy's error."""
+    assert describe(CLOSED, CLOSED, rejection="bad hash") == {
+        f"{NOT_IN_FORCE}, whose proxy rejects them: bad hash": True
+    }
+
+
+def test_rejected_routes_block_their_service_and_are_a_problem():
+    """So `dray up` fails at once, and `dray status --check` later."""
+    snapshot = make_snapshot(CLOSED)
+    observed = observe(LoadedRoutes(a_key(), digest_routes(CLOSED), "bad hash"))
+    state = ClusterState(snapshot, TaskIndex(snapshot), LeaderState(observed))
+    assert state.service_view(snapshot.services[a_key()]).blocked_reason.endswith("bad hash")
+    messages = {
+        item.topic: item.problem.message for item in list_service_symptoms(state, a_key(), {})
+    }
+    assert messages["route"].endswith("bad hash")
+
+
+def test_a_certificate_from_a_secret_is_part_of_the_routes(monkeypatch):
+    """The leader must accept it, and then the proxy must load it."""
+    monkeypatch.setattr(
+        "dray.scheduler.state.core.ingress.routes.acme_settings", lambda _: object()
+    )
+    without = LoadedRoutes(a_key(), digest_routes(OWN))
+    assert list(describe_state(make_snapshot(OWN), without).values()) == [False]
+    assert not any(describe_state(make_snapshot(OWN), replace(without, error="old")).values())
+    key = IngressKey("bank.test", issuer="secret shop/tls")
+    refused = make_snapshot(OWN, replace(key, problem="no key", failures=1))
+    assert describe_state(refused, None) == {
+        "the certificate of bank.test is refused: no key": True
+    }
+    stored = make_snapshot(OWN, replace(key, public=b"chain"))
+    assert describe_state(stored, without) == {f"{NOT_IN_FORCE} yet": False}
+    assert not describe_state(stored, LoadedRoutes(a_key(), ingress_targets(stored)[0].digest))
+
+
+def test_nothing_else_is_waited_for():
+    """Not a later configuration, a proxy that is not running, or an older node."""
+    assert not describe(OPEN, OPEN, "no port")
+    assert not describe(CLOSED, OPEN, state=AttemptState.FAILED)
+    assert not describe(CLOSED, None)
+
+
+@pytest.mark.parametrize(
+    ("changes", "waits"),
+    [
+        ({"condition": NodeCondition.AGENT_DOWN}, True),
+        ({"routes": None, "is_catching_up": True}, True),
+        ({"routes": None}, False),
+        ({"condition": NodeCondition.DOWN}, False),
+    ],
+    ids=["its daemon restarts", "it has reconnected", "an older node", "down"],
+)
+def test_a_proxy_that_outlives_its_daemon_is_waited_for(changes, waits):
+    """It goes on serving the site without the new password."""
+    snapshot, observed = make_snapshot(CLOSED), observe(LoadedRoutes(a_key(), digest_routes(OPEN)))
+    nodes = {node_id(1): replace(observed.nodes[node_id(1)], **changes)}
+    observed = replace(observed, nodes=nodes)
+    assert (
+        bool(describe_unconfirmed_routes(snapshot, observed, TaskIndex(snapshot), a_key())) is waits
+    )
