@@ -13,6 +13,7 @@ import re
 import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, Self
 
 from dray.compose.parse.sops import (
@@ -21,8 +22,8 @@ from dray.compose.parse.sops import (
     restore_encoding,
     restrict_key_types,
 )
-from dray.errors import DrayError, FailedPrecondition
-from dray.utils.programs import ProgramResult, run_program
+from dray.errors import DrayError, FailedPrecondition, NotFound
+from dray.utils.programs import OutputTooLarge, ProgramResult, run_program
 
 __all__ = ["SecretSources", "is_encrypted"]
 
@@ -135,13 +136,8 @@ class SecretSources:
             )
         # No .sops.yaml: its indentation would make a secret depend on the working directory.
         options = ("--config", os.devnull, "--input-type", input_type, "--output-type", output_type)
-        result = run_program(
-            (program, "--decrypt", *options, "/dev/stdin"),
-            environment=self.environment,
-            timeout_s=self.timeout_s,
-            output_bytes_max=PLAINTEXT_BYTES_MAX,
-            stdin=content,
-        )
+        argv = (program, "--decrypt", *options, "/dev/stdin")
+        result = self._run(argv, PLAINTEXT_BYTES_MAX, stdin=content)
         if not result.status:
             return result.output
         if result.status == _SOPS_NO_KEY_STATUS or re.search("(?i)no keys found", result.errors):
@@ -160,16 +156,37 @@ class SecretSources:
             DrayError: It failed, or exceeded a limit.
         """
         assert self.allows_commands
-        result = run_program(
-            argv,
-            environment=self.environment,
-            timeout_s=self.timeout_s,
-            output_bytes_max=bytes_max,
-            directory=directory,
-        )
+        result = self._run(argv, bytes_max, directory)
         if result.status:
             raise FailedPrecondition(f"{argv[0]} {_describe_failure(result)}")
         return result.output
+
+    def _run(
+        self, argv: Sequence[str], bytes_max: int, directory: str | None = None, stdin: bytes = b""
+    ) -> ProgramResult:
+        """Run a program, which keeps the terminal to ask for a passphrase there."""
+        try:
+            return run_program(
+                argv,
+                timeout_s=self.timeout_s,
+                stdin=stdin,
+                output_bytes_max=bytes_max,
+                env=self.environment,
+                cwd=directory,
+            )
+        except TimeoutError:
+            raise FailedPrecondition(f"{argv[0]} timed out after {self.timeout_s:g} s") from None
+        except OutputTooLarge:
+            raise FailedPrecondition(f"{argv[0]} printed more than {bytes_max:,} bytes") from None
+        except (OSError, ValueError) as error:
+            if not isinstance(error, FileNotFoundError) or error.filename != argv[0]:
+                raise FailedPrecondition(f"cannot run {argv[0]}: {error}") from None
+            if "/" in argv[0] and Path(directory or ".", argv[0]).is_file():
+                raise FailedPrecondition(
+                    f"cannot run {argv[0]}: its interpreter was not found",
+                    hint="check its `#!` line, and save it with LF instead of CRLF line endings",
+                ) from None
+            raise NotFound(f"the program {argv[0]} is not installed") from None
 
 
 def _describe_failure(result: ProgramResult) -> str:

@@ -1,20 +1,22 @@
-"""Sends one HTTP/1.1 request over an open byte stream, using h11.
+"""Sends one HTTP/1.1 request over TCP, TLS, a Unix socket or a relay into a container, using h11.
 
-The caller opens and closes the stream, which may be TCP, TLS, a Unix socket or a relay into a
-container, and sets the timeout.
+The caller sets the timeout.
 """
 
 from __future__ import annotations
 
 import asyncio
+import socket
+import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeAlias
 
 import h11
 
-__all__ = ["HttpResponse", "Transport", "send_request"]
+HttpError: TypeAlias = h11.ProtocolError
+"""The request is malformed, or the response is cut off or not HTTP."""
 
 _READ_CHUNK_BYTES: Final = 65_536
 _RESPONSE_HEADERS_BYTES_MAX: Final = 1_048_576
@@ -22,7 +24,7 @@ _RESPONSE_HEADERS_BYTES_MAX: Final = 1_048_576
 
 @dataclass(frozen=True, slots=True)
 class Transport:
-    """A byte stream to a server; `receive` returns no bytes once the server has closed it."""
+    """A byte stream to a peer; `receive` returns no bytes once the peer has closed it."""
 
     send: Callable[[bytes], Awaitable[None]]
     receive: Callable[[], Awaitable[bytes]]
@@ -35,6 +37,15 @@ class Transport:
             writer.write(data)  # no drain: a server may respond before it has read the whole body
 
         return cls(send, lambda: reader.read(_READ_CHUNK_BYTES))
+
+    @classmethod
+    def from_socket(cls, connection: socket.socket, read_bytes: int) -> Transport:
+        """Return the transport of a non-blocking socket."""
+        loop = asyncio.get_running_loop()
+        return cls(
+            lambda data: loop.sock_sendall(connection, data),
+            lambda: loop.sock_recv(connection, read_bytes),
+        )
 
 
 class HttpResponse:
@@ -55,7 +66,7 @@ class HttpResponse:
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
         """Yield the body as it arrives."""
-        while isinstance(event := await _next_event(self._parser, self._transport), h11.Data):
+        while isinstance(event := await read_event(self._parser, self._transport), h11.Data):
             yield bytes(event.data)
 
     async def read(self, bytes_max: int) -> bytes:
@@ -68,6 +79,21 @@ class HttpResponse:
                     break
         del body[bytes_max:]
         return bytes(body)
+
+
+@asynccontextmanager
+async def connect(
+    address: tuple[str, int] | str, tls: ssl.SSLContext | None = None
+) -> AsyncGenerator[Transport, None]:
+    """Connect to a host and port, or to the path of a Unix socket, for one request."""
+    if isinstance(address, str):
+        reader, writer = await asyncio.open_unix_connection(address, ssl=tls)
+    else:
+        reader, writer = await asyncio.open_connection(*address, ssl=tls)
+    try:
+        yield Transport.from_streams(reader, writer)
+    finally:
+        writer.transport.abort()  # closing TLS would wait for the server
 
 
 async def send_request(
@@ -87,7 +113,7 @@ async def send_request(
         body: The request's body.
 
     Raises:
-        h11.ProtocolError: The request is malformed, or the response is cut off or not HTTP.
+        HttpError: The request is malformed, or the response is cut off or not HTTP.
         OSError: The connection failed.
     """
     parser = h11.Connection(h11.CLIENT, max_incomplete_event_size=_RESPONSE_HEADERS_BYTES_MAX)
@@ -97,13 +123,14 @@ async def send_request(
     request = h11.Request(method=method, target=target, headers=fields)
     events = (request, h11.Data(body), h11.EndOfMessage())
     await transport.send(b"".join(parser.send(event) or b"" for event in events))
-    while isinstance(event := await _next_event(parser, transport), h11.InformationalResponse):
+    while isinstance(event := await read_event(parser, transport), h11.InformationalResponse):
         pass
     assert isinstance(event, h11.Response), event  # h11 raises for anything else
     return HttpResponse(event, parser, transport)
 
 
-async def _next_event(parser: h11.Connection, transport: Transport) -> object:
+async def read_event(parser: h11.Connection, transport: Transport) -> object:
+    """Return the parser's next event, receiving as much as it needs."""
     while (event := parser.next_event()) is h11.NEED_DATA:
         parser.receive_data(await transport.receive())
     return event

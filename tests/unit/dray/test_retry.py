@@ -124,3 +124,9 @@ async def test_other_exceptions_pass() -> None:
 
     with pytest.raises(KeyError):
         await retry(call, clock=ManualClock(), rng=random.Random(1), duration_s=1.0)
+
+
+def test_a_step_follows_from_the_previous_one() -> None:
+    """A caller may keep its last delay instead of counting failures."""
+    backoff = Backoff(first_s=1.0, max_s=5.0)
+    assert [backoff.step_after_s(step_s) for step_s in (0, 1, 2, 4, 5)] == [1, 2, 4, 5, 5]
