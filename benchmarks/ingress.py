@@ -36,7 +36,7 @@ from benchmarks.rolling import counted
 from benchmarks.told import about
 from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.model import IngressRoute, ServiceKey
-from dray.node.ingress.core.caddy import build_caddy_config
+from dray.node.features.ingress.core.caddy import build_caddy_config
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import WEB, Host, Lab
 from tests.lab.acme import AcmeServer, acme_server

@@ -11,12 +11,12 @@ from dray.addresses import HostPort
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
 from dray.host.settings_files import read_environment_file
-from dray.node import clones
 from dray.node.agent.disk.data_directory import DataDirectory
-from dray.node.agent.session import identity_check
+from dray.node.features.identity import clones
+from dray.node.session import identity_check
 
 if TYPE_CHECKING:
-    from dray.node.cleanup import NodeInstallation
+    from dray.node.commands.cleanup import NodeInstallation
 
 __all__ = ["adopt_node_identity", "find_original_node_address", "refuse_if_clone"]
 
@@ -75,7 +75,9 @@ def _read_node_and_host_record(
     variables = read_environment_file(layout.settings_directory / "node.env")
     if not layout.node_settings_file.is_file() and "DRAY_NODE_SCHEDULER" not in variables:
         return None, None
-    from dray.node import cleanup  # needs the `node` extra, which the preflight checks ask for
+    from dray.node.commands import (
+        cleanup,  # needs the `node` extra, which the preflight checks ask for
+    )
 
     node = cleanup.read_installation(variables, layout.node_settings_file)
     host = clones.read_host_record(node.data_dir) if node.node_id else None

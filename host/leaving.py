@@ -70,7 +70,7 @@ class EtcdMembership(Protocol):
 
 
 class CleanupResult(Protocol):
-    """The result of `dray.node.cleanup`."""
+    """The result of `dray.node.commands.cleanup`."""
 
     @property
     def containers_removed(self) -> int:

@@ -58,13 +58,13 @@ def _run_config_or_doctor(action: str, arguments: Sequence[str]) -> int:
         for setting in settings.describe():
             print(f"{setting.name} = {setting.value}  # {setting.source}")
         return 0
-    from dray.node.doctor import diagnose
+    from dray.node.commands.doctor import diagnose
 
     return asyncio.run(diagnose(settings, sys.stdout))
 
 
 async def _serve(settings: NodeSettings) -> None:
-    from dray.node.agent.session.early_renewal import renew_before_start
+    from dray.node.session.early_renewal import renew_before_start
 
     await renew_before_start(settings)
     from dray.node.server import Server  # slow, and the short commands do without it

@@ -53,17 +53,8 @@ from dray.node.agent.core.published_endpoints import list_dns_clients
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import Identity, NodeConfig
-from dray.node.agent.faults import FaultRegistry
 from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.null_adapters import NullDiscovery, SingleDockerNetwork
-from dray.node.agent.session import early_renewal
-from dray.node.agent.session.fallback_renewal import renew_overdue_leases
-from dray.node.agent.session.identity_check import query_original_host
-from dray.node.agent.session.image_copy import stream_peer_image
-from dray.node.agent.session.metrics_fetch import fetch_metrics
-from dray.node.agent.session.relays import RelayDependencies, RelayServer
-from dray.node.agent.session.reports import StatusReporter
-from dray.node.agent.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.agent.tasks.contents import Content, ContentFileStore, ContentSource
 from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.agent.tasks.images import PeerImageFetcher
@@ -72,38 +63,51 @@ from dray.node.agent.tasks.write_leases import NullFence
 from dray.node.certificate.files import CertificateStore
 from dray.node.certificate.renewal import CertificateRenewer
 from dray.node.certificate.scheduler_client import SchedulerCertificateClient
-from dray.node.clones import CLONE_HINT, CloneDetector, HostRecord, describe_clone
-from dray.node.debounce import DebouncedViewSource
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.resolv_conf import DNS_PORT, render_container_resolv_conf
 from dray.node.dns.core.zone import ZoneConfig
+from dray.node.dns.debounce import DebouncedViewSource
 from dray.node.dns.service import HandoverPaths, NodeDns
+from dray.node.features.identity.clones import CLONE_HINT, CloneDetector, HostRecord, describe_clone
+from dray.node.features.identity.rejoin import rejoin
+from dray.node.features.ingress.proxy import ProxyConfigurator
+from dray.node.features.ingress.requests import AccessLogTailer
+from dray.node.features.monitoring.endpoint import MetricsEndpoints
+from dray.node.features.monitoring.sampling import read_samples
+from dray.node.features.networking.reconciler import NetworkReconciler
+from dray.node.features.upgrades.upgrader import NodeUpgrader
 from dray.node.fence import Fence
 from dray.node.gossip.core.config import NodeIdentity as GossipIdentity
 from dray.node.gossip.core.facts.zones import ZONE_FACT_NAME
 from dray.node.gossip.core.interface import GossipAddress
 from dray.node.gossip.io.service import GossipConfig, GossipService
 from dray.node.guard.guard import Guard
-from dray.node.host_shutdown import HostShutdownKind, detect_host_shutdown, extend_stop_timeout
-from dray.node.ingress.proxy import ProxyConfigurator
-from dray.node.ingress.requests import AccessLogTailer
 from dray.node.interfaces import Discovery, NetworkConfig, NodeNetwork, PublicKeys
-from dray.node.monitoring.endpoint import MetricsEndpoints
-from dray.node.monitoring.sampling import read_samples
 from dray.node.network.core.ipam import gateway_address_of
 from dray.node.network.core.table.ruleset import BRIDGE_NAME
 from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.network import OverlayNetwork
-from dray.node.network_reconciler import NetworkReconciler
-from dray.node.rejoin import rejoin
 from dray.node.resources.engine_changes import report_engine_changes
 from dray.node.resources.gpus import NvidiaGpus
 from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.default_limits import read_default_pids_limit
 from dray.node.runtime.docker.logins import read_node_login
 from dray.node.runtime.interface import Runtime, VolumeRequest
+from dray.node.session import early_renewal
+from dray.node.session.fallback_renewal import renew_overdue_leases
+from dray.node.session.identity_check import query_original_host
+from dray.node.session.image_copy import stream_peer_image
+from dray.node.session.metrics_fetch import fetch_metrics
+from dray.node.session.relays import RelayDependencies, RelayServer
+from dray.node.session.reports import StatusReporter
+from dray.node.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.settings import NodeSettings
-from dray.node.upgrades import NodeUpgrader
+from dray.node.system.faults import FaultRegistry
+from dray.node.system.host_shutdown import (
+    HostShutdownKind,
+    detect_host_shutdown,
+    extend_stop_timeout,
+)
 from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
 from dray.node.volumes.pool.runtime import PoolRuntime
 from dray.node.volumes.pool.store import ReplicaStore
@@ -449,7 +453,7 @@ class _Node:
         )
 
     def _make_metrics(self) -> Collector:
-        from dray.node.metrics import NodeMetrics
+        from dray.node.features.monitoring.metrics import NodeMetrics
 
         return NodeMetrics(
             states=lambda: tuple(self._agent.tasks.states.values()),

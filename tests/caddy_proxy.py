@@ -15,7 +15,7 @@ from dray.access.authority import CertificateAuthority
 from dray.cluster.ingress import CONFIG
 from dray.cluster.node_messages import IngressCertificate, IngressConfig
 from dray.model import ServiceKey
-from dray.node.ingress.core.caddy import build_caddy_config
+from dray.node.features.ingress.core.caddy import build_caddy_config
 from dray.scheduler.features.ingress.pem import issue_local_certificate
 from tests.dns_upstream import Manner, Upstream, an_upstream
 from tests.lab.ports import free_port

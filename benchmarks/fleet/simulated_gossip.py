@@ -20,21 +20,21 @@ from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.facts.fragments import FactReassembler, fragment_fact
 from dray.node.gossip.core.facts.local_facts import LocalFactPublisher
 from dray.node.gossip.core.facts.store import FactStore
-from dray.node.gossip.core.facts.sync import AntiEntropy
 from dray.node.gossip.core.members.roster import MemberList
-from dray.node.gossip.core.members.rumours import (
-    Rumour,
-    apply_rumour,
-    rumour_from_member,
-    rumour_precedence,
-)
-from dray.node.gossip.core.outbox import Outbox
+from dray.node.gossip.core.protocol.outbox import Outbox
+from dray.node.gossip.core.protocol.sync import AntiEntropy
 from dray.node.gossip.core.wire import messages
 from dray.node.gossip.core.wire.datagrams import (
     decode_stream_message,
     encode_rumour,
 )
 from dray.node.gossip.core.wire.encryption import GossipCipher
+from dray.node.gossip.core.wire.rumours import (
+    Rumour,
+    apply_rumour,
+    rumour_from_member,
+    rumour_precedence,
+)
 from dray.node.gossip.io.driver import GossipIoDriver
 from dray.node.gossip.io.sockets import bind_udp
 

@@ -46,10 +46,7 @@ from dray.model import (
 from dray.node.agent.core.peers import SUBNET_FACT_NAME, encode_subnet_fact
 from dray.node.agent.core.published_endpoints import build_endpoint
 from dray.node.agent.disk.data_directory import DataDirectory
-from dray.node.agent.faults import FaultRegistry
 from dray.node.agent.null_adapters import NullDiscovery
-from dray.node.agent.session.reports import USAGE_REPORT_INTERVAL_S
-from dray.node.agent.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.certificate.files import CertificateStore
 from dray.node.certificate.renewal import CertificateRenewer
 from dray.node.certificate.scheduler_client import SchedulerCertificateClient
@@ -59,6 +56,9 @@ from dray.node.gossip.core.facts.zones import ZONE_FACT_NAME
 from dray.node.gossip.core.interface import GossipAddress
 from dray.node.resources.core.capacity import compute_capacity, compute_system_reserve
 from dray.node.resources.proc_files import read_host_counters
+from dray.node.session.reports import USAGE_REPORT_INTERVAL_S
+from dray.node.session.stream import Session, SessionDependencies, SessionSettings
+from dray.node.system.faults import FaultRegistry
 
 START_S = 0.5  # from an assignment until its new containers run, and its old ones have stopped
 DETECTION_S = (1.0, 5.0)  # from a power cut until a node finds one of the lost nodes silent

@@ -12,7 +12,7 @@ from dray.cli.exit_status import ExitCode
 if TYPE_CHECKING:
     from dray.host.layout import HostLayout
     from dray.host.leaving import CleanupResult, LeaveActions, NodeRegistration
-    from dray.node.cleanup import NodeInstallation
+    from dray.node.commands.cleanup import NodeInstallation
 
 __all__ = ["add_arguments", "run"]
 
@@ -58,7 +58,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     if os.geteuid() != 0:
         raise FailedPrecondition("only root can change this host", hint="sudo dray leave")
-    from dray.node import cleanup
+    from dray.node.commands import cleanup
 
     layout = HostLayout()
     node = cleanup.read_installation(
@@ -154,7 +154,7 @@ class _LeavingNode:
         from dray.host.live_restore import undo_live_restore
         from dray.host.removal import remove_dray_files
         from dray.host.supervision.services import detect_service_manager
-        from dray.node.cleanup import clean_up
+        from dray.node.commands.cleanup import clean_up
 
         layout, former = self._layout, self._node
         return LeaveActions(

@@ -75,7 +75,7 @@ from dray.node.agent.tasks.images import PeerImageFetcher
 from dray.node.agent.tasks.platforms import PlatformChecker, read_emulated_architectures
 from dray.node.agent.tasks.task_runner import TaskRunner
 from dray.node.agent.tasks.task_steps import TaskStepExecutor, VolumePreparer
-from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
+from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.agent.tasks.write_leases import (
     LEASE_POLL_INTERVAL_S,
     NullFence,
@@ -96,6 +96,7 @@ from dray.node.runtime.interface import (
     RuntimeEvent,
     RuntimeEventKind,
 )
+from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.capture import PauseRegistry
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.views import LogQuery

@@ -27,11 +27,11 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, TaskId
-from dray.node.agent.tasks.task_table import ChangeSignal
 from dray.node.core.running_requests import TcpConnection
 from dray.node.interfaces import AttachRefused, NetworkConfig, TaskNetworkAttachment
 from dray.node.runtime.interface import ContainerNetwork
 from dray.node.runtime.interface import HostPortBinding as ForwardedPort
+from dray.node.system.signals import ChangeSignal
 
 __all__ = ["NullDiscovery", "SingleDockerNetwork"]
 

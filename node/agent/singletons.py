@@ -19,10 +19,11 @@ from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.leases import LeaseTable
 from dray.node.agent.core.task import TaskState
-from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
+from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.guard.guard import GuardedTask
 from dray.node.guard.process import STOP_GRACE_S
 from dray.node.runtime.core.signals import signal_number
+from dray.node.system.signals import ChangeSignal
 
 __all__ = ["OVERDUE_REMAINING_S", "NullGuard", "SingletonGuard", "SingletonLeaseManager"]
 

@@ -12,9 +12,10 @@ from typing import Final
 from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.names import ClusterId
-from dray.node.agent.tasks.task_table import ChangeSignal, TaskTable
-from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, filter_removable_volumes
+from dray.node.agent.tasks.task_table import TaskTable
+from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER, filter_removable_volumes
 from dray.node.runtime.interface import Runtime
+from dray.node.system.signals import ChangeSignal
 
 __all__ = ["QUEUED_PROJECTS_MAX", "VOLUMES_PER_REQUEST_MAX", "VolumeRemover"]
 

@@ -17,7 +17,6 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.model import FaultKind
-from dray.node.agent.faults import FaultRegistry
 from dray.node.certificate.core.renewal_timing import (
     compute_renewal_unix_s,
     format_rough_duration,
@@ -30,6 +29,7 @@ from dray.node.certificate.core.renewal_timing import (
 from dray.node.certificate.core.tls_diagnosis import diagnose_tls_failure
 from dray.node.certificate.files import CertificateStore
 from dray.node.certificate.scheduler_client import CertificateClient
+from dray.node.system.faults import FaultRegistry
 from dray.retry import Backoff
 from dray.tls import Tls
 

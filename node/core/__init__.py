@@ -1,1 +1,1 @@
-"""Pure logic that several parts of the node share: endpoint selection, volumes and ICMP."""
+"""Pure logic that several parts of the node share: endpoint selection, ICMP and TCP draining."""

@@ -19,7 +19,7 @@ from typing import Final
 from dray.errors import Unavailable
 from dray.node.dns.handover import HandoverPaths
 from dray.node.dns.sockets import BoundSockets
-from dray.node.systemd_scope import wrap_in_systemd_scope
+from dray.node.system.systemd import wrap_in_systemd_scope
 
 __all__ = ["spawn_server_process"]
 

@@ -25,7 +25,7 @@ from dray.node.fence.files import (
     kill_process,
     read_state,
 )
-from dray.node.systemd_scope import start_detached
+from dray.node.system.systemd import start_detached
 
 if TYPE_CHECKING:  # the fence process imports this package, and does not log
     from dray.daemon.log import Logger

@@ -18,8 +18,8 @@ from typing import Any, Final
 
 from dray.cluster.replication import HeldLeases, LeaseAssignment, WitnessAddress, WriteLease
 from dray.errors import Unavailable
-from dray.node.agent.disk.atomic_files import read_file, write_file
 from dray.node.fence.core import DurableState
+from dray.node.system.files import read_file, write_file
 
 __all__ = [
     "MESSAGE_BYTES_MAX",

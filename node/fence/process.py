@@ -24,7 +24,6 @@ from typing import Any, Final
 
 from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition
-from dray.node.agent.disk.atomic_files import make_directory, write_file
 from dray.node.fence.core import NONCE_BYTES, DurableState, LeaseKeeper, LeaseTiming
 from dray.node.fence.files import (
     MESSAGE_BYTES_MAX,
@@ -44,6 +43,7 @@ from dray.node.guard.process import (
     find_due_signals,
 )
 from dray.node.resources.proc_files import read_boot_id
+from dray.node.system.files import make_directory, write_file
 
 __all__ = ["FenceProcess", "main"]
 

@@ -15,10 +15,10 @@ from typing import Final
 from dray.errors import Unavailable
 from dray.model import SlotKey
 from dray.names import TaskId
-from dray.node.agent.disk.atomic_files import make_directory, read_file, write_file
 from dray.node.guard import process
 from dray.node.resources.proc_files import read_boot_id
-from dray.node.systemd_scope import start_detached
+from dray.node.system.files import make_directory, read_file, write_file
+from dray.node.system.systemd import start_detached
 
 __all__ = ["Guard", "GuardedTask"]
 

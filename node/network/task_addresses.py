@@ -13,7 +13,6 @@ from dray.cluster.ipv6 import map_to_ipv6
 from dray.errors import DrayError
 from dray.model import ProjectParts, PublishedPort, TaskAssignment, TaskTemplate
 from dray.names import DOCKER_NETWORK, TaskId
-from dray.node.agent.disk.atomic_files import make_directory, read_file, write_file
 from dray.node.interfaces import AttachRefused, TaskNetworkAttachment
 from dray.node.network.coalesced_run import CoalescingRunner
 from dray.node.network.core.attachments import (
@@ -31,6 +30,7 @@ from dray.node.network.linux.port_claims import PortClaims
 from dray.node.network.table_writer import TableWriter
 from dray.node.network.worker import SerialThreadWorker
 from dray.node.runtime.interface import ContainerNetwork
+from dray.node.system.files import make_directory, read_file, write_file
 
 __all__ = ["ResolvConfRenderer", "TaskAddressManager"]
 

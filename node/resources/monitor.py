@@ -15,7 +15,6 @@ from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.model import FaultKind, NodeCapacity, NodeUsage, SlotKey, TaskUsage
 from dray.names import TaskId
-from dray.node.agent.faults import FaultRegistry
 from dray.node.network.linux.container_sockets import listening_ports
 from dray.node.resources.core.capacity import (
     HostReading,
@@ -38,6 +37,7 @@ from dray.node.resources.proc_files import (
     read_task_counters,
 )
 from dray.node.runtime.interface import EngineInfo, Runtime
+from dray.node.system.faults import FaultRegistry
 
 __all__ = ["LAG_THRESHOLD_S", "MEASURE_INTERVAL_S", "HostMonitor"]
 

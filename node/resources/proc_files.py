@@ -16,8 +16,7 @@ from typing import Final
 import psutil
 
 from dray.machine.etcd_disk import is_etcd_disk_full
-from dray.node.monitoring.core.containers import ContainerCounters
-from dray.node.resources.core.capacity import DiskReading, HostReading
+from dray.node.resources.core.capacity import ContainerCounters, DiskReading, HostReading
 from dray.node.resources.core.mounts import parse_network_mounts
 
 __all__ = [

@@ -18,9 +18,13 @@ from dray.cluster.node_messages import KeptVolumeReport, NodeVolume
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.names import ClusterId
-from dray.node.agent.tasks.task_table import ChangeSignal
-from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
+from dray.node.runtime.core.volumes import (
+    LABEL_VOLUME_CLUSTER,
+    LABEL_VOLUME_KEY,
+    LABEL_VOLUME_PROJECT,
+)
 from dray.node.runtime.interface import Runtime
+from dray.node.system.signals import ChangeSignal
 from dray.utils.atomic_files import write_file
 
 __all__ = ["VolumeKeeping"]

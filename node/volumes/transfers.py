@@ -15,7 +15,11 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.model import is_in_engine
 from dray.names import ClusterId
-from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, LABEL_VOLUME_PROJECT, build_volume_request
+from dray.node.runtime.core.volumes import (
+    LABEL_VOLUME_CLUSTER,
+    LABEL_VOLUME_PROJECT,
+    build_volume_request,
+)
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.directories import (

@@ -36,8 +36,8 @@ from dray.node.agent.core.container_request import (
 from dray.node.agent.core.placeholders import build_placeholder_values, expand_placeholders
 from dray.node.agent.core.published_endpoints import build_service_facts
 from dray.node.agent.core.task import TaskState
-from dray.node.core.volumes import plan_volumes
 from dray.node.network.core.table.isolation import TaskFirewallInfo, build_task_firewall_info
+from dray.node.runtime.core.volumes import plan_volumes
 from dray.node.runtime.interface import ContainerNetwork, Refused, VolumeRequest
 from dray.scheduler.commands.core import projects as writes
 from dray.scheduler.commands.core.draft import WriteContext

@@ -26,9 +26,13 @@ from dray.model import (
     string_map,
 )
 from dray.names import ClusterId, TaskId
-from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.core.signals import SIGNAL_EXIT_CODE_BASE, signal_number
-from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
+from dray.node.runtime.core.volumes import (
+    LABEL_VOLUME_KEY,
+    LABEL_VOLUME_PROJECT,
+    find_volume_conflict,
+    needs_recreation,
+)
 from dray.node.runtime.interface import (
     HELPER_VOLUME_PATH,
     Container,

@@ -16,8 +16,10 @@ ALLOWED = {
     "agent/core/task.py": {"Stop"},  # the stored decision of a task that is stopping
     "agent/tasks/stopping.py": {"stop"},  # takes a decision
     "agent/tasks/task_steps.py": {"remove"},  # containers that have ended, or never ran
-    "backups/health_check.py": {"remove"},  # trial containers, which belong to no task
-    "cleanup.py": {"remove"},  # after `dray leave` has stopped them
+    "features/volumes/backups/health_check.py": {
+        "remove"
+    },  # trial containers, which belong to no task
+    "commands/cleanup.py": {"remove"},  # after `dray leave` has stopped them
     # These work without the daemon, which reports `LEASE_EXPIRED` or `FENCED` afterwards.
     "guard/process.py": {"signal_container"},
     "fence/writers.py": {"signal_container"},

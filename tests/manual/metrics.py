@@ -8,8 +8,8 @@ from prometheus_client.core import Metric
 
 from dray.model import NodeUsage
 from dray.node.dns.core.config import ServerCounts
-from dray.node.metrics import NodeMetrics
-from dray.node.monitoring.core.containers import CONTAINER_LABELS
+from dray.node.features.monitoring.core.containers import CONTAINER_LABELS
+from dray.node.features.monitoring.metrics import NodeMetrics
 from dray.scheduler.features.monitoring.exposition import MetricsCollector
 from dray.scheduler.metrics import Metrics
 from tests.manual.markdown import table

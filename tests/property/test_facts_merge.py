@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from dray.model import Fact, FactKey, FactVersion, MemberState
 from dray.node.gossip.core.facts.store import FactStore, MergeResult, fact_hash
-from dray.node.gossip.core.members.rumours import is_present
+from dray.node.gossip.core.wire.rumours import is_present
 from tests.contract.facts.builders import member, node_id, service_fact
 
 NODES = ("a", "b", "c")

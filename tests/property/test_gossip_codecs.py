@@ -28,7 +28,6 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId, id_text
 from dray.node.gossip.core.facts.packing import (
-    FACT_NAME_BYTES_MAX,
     FACT_VALUE_BYTES_MAX,
     decode_service_facts,
     encode_service_facts,
@@ -36,7 +35,6 @@ from dray.node.gossip.core.facts.packing import (
     service_fact_name,
 )
 from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, GossipAddress
-from dray.node.gossip.core.members.rumours import GOSSIPED_STATES, Rumour
 from dray.node.gossip.core.wire.binary import BinaryReader, BinaryWriter, MalformedData, WireError
 from dray.node.gossip.core.wire.datagrams import (
     decode_datagram,
@@ -47,6 +45,7 @@ from dray.node.gossip.core.wire.datagrams import (
 )
 from dray.node.gossip.core.wire.messages import (
     DIGEST_BUCKET_COUNT,
+    FACT_NAME_BYTES_MAX,
     FRAGMENT_BYTES_MAX,
     FRAGMENTS_PER_FACT_MAX,
     Ack,
@@ -69,6 +68,7 @@ from dray.node.gossip.core.wire.messages import (
     VerifySuspect,
     WrongTarget,
 )
+from dray.node.gossip.core.wire.rumours import GOSSIPED_STATES, Rumour
 
 KEY = ServiceKey("shop", "web")
 

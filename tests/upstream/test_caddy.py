@@ -13,8 +13,8 @@ import pytest
 from dray.clock import SystemClock
 from dray.cluster.ingress import IMAGE
 from dray.daemon.log import get_logger
-from dray.node.ingress import proxy as proxy_module
-from dray.node.ingress.core.caddy import build_caddy_config
+from dray.node.features.ingress import proxy as proxy_module
+from dray.node.features.ingress.core.caddy import build_caddy_config
 from tests.caddy_proxy import (
     Replica,
     is_listening,

@@ -16,7 +16,7 @@ from dray.cluster.anonymous_volumes import (
 )
 from dray.model import ContainerSpec, Mount, MountKind, string_map
 from dray.node.agent.core.container_request import AttemptSpec
-from dray.node.core.volumes import (
+from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_LAST_USED,

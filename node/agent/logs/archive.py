@@ -23,7 +23,6 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.machine.disk_space import free_bytes_min
 from dray.model import ServiceKey, SlotKey
 from dray.names import TaskId, is_id
-from dray.node.agent.disk.atomic_files import make_directory, read_file, write_file
 from dray.node.agent.logs.blocks import Block, append_block, list_blocks, read_next_lines
 from dray.node.agent.logs.core import (
     ArchivedLog,
@@ -32,8 +31,9 @@ from dray.node.agent.logs.core import (
     parse_file_name,
     select_expired,
 )
-from dray.node.agent.tasks.task_table import ChangeSignal
 from dray.node.runtime.interface import LogChunk, LogQuery, LogStream
+from dray.node.system.files import make_directory, read_file, write_file
+from dray.node.system.signals import ChangeSignal
 
 __all__ = ["LogArchive", "LogTail"]
 

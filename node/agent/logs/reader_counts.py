@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
-from dray.node.agent.tasks.task_table import ChangeSignal
+from dray.node.system.signals import ChangeSignal
 
 __all__ = ["LogReaderCounts"]
 

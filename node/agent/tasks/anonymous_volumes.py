@@ -28,7 +28,7 @@ from dray.node.agent.core.container_request import (
 )
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.images import TaskImageProvider
-from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
+from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.runtime.interface import Container, RefusalKind, Refused, Runtime
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 

@@ -16,8 +16,9 @@ from dray.errors import DrayError
 from dray.model import AttemptState, Health
 from dray.names import TaskId
 from dray.node.agent.core.task import ContainerStopped
-from dray.node.agent.tasks.task_table import ChangeSignal, ReportOverride, TaskTable
+from dray.node.agent.tasks.task_table import ReportOverride, TaskTable
 from dray.node.runtime.interface import Runtime
+from dray.node.system.signals import ChangeSignal
 
 __all__ = ["EngineOutageMonitor"]
 

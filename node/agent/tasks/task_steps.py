@@ -56,10 +56,10 @@ from dray.node.agent.tasks.platforms import PlatformChecker
 from dray.node.agent.tasks.stopping import stop_container
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
 from dray.node.core.running_requests import has_running_request
-from dray.node.core.volumes import VolumePlan, build_volume_request, plan_volumes
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
 from dray.node.runtime.core.output_tail import OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.core.signals import KILLED_EXIT_CODE
+from dray.node.runtime.core.volumes import VolumePlan, build_volume_request, plan_volumes
 from dray.node.runtime.interface import (
     Container,
     ContainerIdentity,

@@ -42,40 +42,12 @@ from dray.node.agent.core.task import (
     build_attempt_report,
 )
 from dray.node.agent.disk.disk_format import pack_task, pack_tasks
-
-__all__ = ["ChangeSignal", "ReportOverride", "TaskTable"]
+from dray.node.system.signals import ChangeSignal
 
 _WRITE_DEBOUNCE_S = 0.01
 _WRITE_RETRY_INTERVAL_S = 1.0  # after a failed write
 # Such a task waits for an assignment before it starts again, and may have data.
 _DEFAULT_RESTART_RULES = RestartRules(RestartPolicy(delay_s=0.0), on_unhealthy=UnhealthyAction.KEEP)
-
-
-class ChangeSignal:
-    """A change counter that can be waited on."""
-
-    def __init__(self) -> None:
-        self.version = 0
-        self._waiters: set[asyncio.Future[None]] = set()
-
-    def notify(self) -> None:
-        """Increase the number and wake all waiters."""
-        self.version += 1
-        waiting, self._waiters = self._waiters, set()
-        for future in waiting:
-            if not future.done():
-                future.set_result(None)
-
-    async def wait(self, after: int) -> int:
-        """Return the number once it is above `after`."""
-        while self.version <= after:
-            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiters.add(future)
-            try:
-                await future
-            finally:
-                self._waiters.discard(future)
-        return self.version
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,6 @@ from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.facts.fragments import PARTIAL_FACTS_MAX, FactReassembler, fragment_fact
 from dray.node.gossip.core.facts.local_facts import LocalFactPublisher
 from dray.node.gossip.core.facts.store import FactStore, FactStoreView, MergeResult
-from dray.node.gossip.core.facts.sync import PULL_TIMER, AntiEntropy
 from dray.node.gossip.core.interface import (
     DatagramReceived,
     EchoRepliesStopped,
@@ -51,7 +50,9 @@ from dray.node.gossip.core.interface import (
 from dray.node.gossip.core.members.contacts import ContactTracker
 from dray.node.gossip.core.members.evidence import ProbeResultLog
 from dray.node.gossip.core.members.local_health import PAUSE_THRESHOLD_S, LocalHealth
-from dray.node.gossip.core.members.probing import (
+from dray.node.gossip.core.members.roster import KNOWN_MEMBERS_MAX, MemberList
+from dray.node.gossip.core.protocol.outbox import Outbox, gossip_address_of
+from dray.node.gossip.core.protocol.probing import (
     CONCURRENT_PROBES_MAX,
     NACK_TIMER,
     PROBE_PERIOD_TIMER,
@@ -60,20 +61,13 @@ from dray.node.gossip.core.members.probing import (
     RELAYED_PINGS_MAX,
     Prober,
 )
-from dray.node.gossip.core.members.roster import KNOWN_MEMBERS_MAX, MemberList
-from dray.node.gossip.core.members.rumours import (
-    BOOT_NUMBER_MAX,
-    Rumour,
-    is_present,
-    rumour_from_member,
-)
-from dray.node.gossip.core.members.suspicion import (
+from dray.node.gossip.core.protocol.suspicion import (
     EVIDENCE_TIMER,
     SUSPICION_TIMER,
     VERIFY_TIMER,
     SuspicionTracker,
 )
-from dray.node.gossip.core.outbox import Outbox, gossip_address_of
+from dray.node.gossip.core.protocol.sync import PULL_TIMER, AntiEntropy
 from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.datagrams import (
     decode_datagram,
@@ -97,6 +91,12 @@ from dray.node.gossip.core.wire.messages import (
     SyncMembers,
     VerifySuspect,
     WrongTarget,
+)
+from dray.node.gossip.core.wire.rumours import (
+    BOOT_NUMBER_MAX,
+    Rumour,
+    is_present,
+    rumour_from_member,
 )
 
 __all__ = ["SwimCore"]

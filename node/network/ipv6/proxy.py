@@ -21,7 +21,7 @@ from dray.node.dns.handover import kill_peer, short_socket_path
 from dray.node.network.core.port_proxy import derive_proxy_target, normalize_host_ip
 from dray.node.network.ipv6 import proxy_child
 from dray.node.network.linux.port_claims import PortClaim
-from dray.node.systemd_scope import start_detached
+from dray.node.system.systemd import start_detached
 
 __all__ = ["PortProxyClient", "has_host_ipv6", "stop_port_proxy"]
 

@@ -33,7 +33,7 @@ from dray.node.network.core.wireguard import (
     render_guard_table,
 )
 from dray.node.network.linux.kernel import set_sysctl
-from dray.node.systemd_scope import start_detached
+from dray.node.system.systemd import start_detached
 
 __all__ = [
     "apply_steps",

@@ -8,17 +8,6 @@ from typing import Final
 from dray.machine.disk_space import free_bytes_min
 from dray.model import FaultKind, Gpu, NetworkMount, NodeCapacity, NodeUsage
 
-__all__ = [
-    "INODES_FREE_MIN_FRACTION",
-    "DiskReading",
-    "HostReading",
-    "SystemReserve",
-    "compute_capacity",
-    "compute_node_usage",
-    "compute_system_reserve",
-    "find_disk_faults",
-]
-
 INODES_FREE_MIN_FRACTION: Final = 0.03
 _MIB: Final = 1024**2
 _CPU_ROUNDING_MILLIS: Final = 10
@@ -161,3 +150,26 @@ def find_disk_faults(disks: tuple[DiskReading, ...]) -> dict[FaultKind, str]:
                 "that are not needed",
             )
     return faults
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerCounters:
+    """What the kernel has counted for one container. `cgroup` is the path of its cgroup."""
+
+    cgroup: str = ""
+    cpu_s: float = 0.0
+    cpu_user_s: float = 0.0
+    cpu_system_s: float = 0.0
+    cpu_periods: int = 0
+    throttled_periods: int = 0
+    throttled_s: float = 0.0
+    memory_bytes: int = 0
+    working_set_bytes: int = 0
+    rss_bytes: int = 0
+    cache_bytes: int = 0
+    oom_kills: int = 0
+    threads: int = 0
+    read_bytes: int = 0
+    written_bytes: int = 0
+    received_bytes: int = 0
+    sent_bytes: int = 0

@@ -20,7 +20,7 @@ from collections.abc import AsyncIterator, Collection
 from typing import Final
 
 from dray.errors import DrayError, FailedPrecondition
-from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
+from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.added_labels import label_volume_name, labelled_volume_name
 from dray.node.runtime.docker.core.answers import EngineJson

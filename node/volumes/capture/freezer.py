@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from dray.errors import FailedPrecondition
 from dray.node.runtime.interface import Container
-from dray.node.systemd_scope import wrap_in_systemd_scope
+from dray.node.system.systemd import wrap_in_systemd_scope
 from dray.node.volumes.capture import guard
 from dray.node.volumes.capture.mounts import is_within, read_mounts
 

@@ -7,7 +7,11 @@ from typing import Final
 
 from dray.errors import DrayError, FailedPrecondition
 from dray.names import ClusterId
-from dray.node.core.volumes import LABEL_VOLUME_CLUSTER, LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
+from dray.node.runtime.core.volumes import (
+    LABEL_VOLUME_CLUSTER,
+    LABEL_VOLUME_KEY,
+    LABEL_VOLUME_PROJECT,
+)
 from dray.node.volumes.pool import records
 from dray.node.volumes.pool.blocking import call
 from dray.node.volumes.pool.changes import lock_volumes

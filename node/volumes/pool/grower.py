@@ -17,7 +17,7 @@ from typing import IO, Final
 
 from dray.errors import DrayError
 from dray.node.guard.process import daemonize
-from dray.node.systemd_scope import start_detached
+from dray.node.system.systemd import start_detached
 from dray.node.volumes.pool.growth import grow
 
 __all__ = ["is_running", "start", "stop"]

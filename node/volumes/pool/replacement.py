@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from dray.errors import FailedPrecondition
-from dray.node.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
+from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
 from dray.node.runtime.interface import Runtime
 from dray.node.volumes.capture.mounts import read_mounts
 from dray.node.volumes.pool import btrfs, records

@@ -27,8 +27,8 @@ from dray.errors import (
 )
 from dray.model import is_in_engine
 from dray.names import ClusterId
-from dray.node.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
 from dray.node.resources.proc_files import read_boot_id
+from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT, build_volume_request
 from dray.node.runtime.interface import Runtime, Volume, VolumeRequest
 from dray.node.volumes.capture import PauseRegistry
 from dray.node.volumes.pool import records

@@ -17,8 +17,8 @@ import pytest
 from dray.cluster.ingress import REQUESTS
 from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme
-from dray.node.ingress.core import caddy
-from dray.node.ingress.core.requests import RequestCounter
+from dray.node.features.ingress.core import caddy
+from dray.node.features.ingress.core.requests import RequestCounter
 from tests.builders import task_id
 from tests.caddy_proxy import SERVICE, run_proxy
 

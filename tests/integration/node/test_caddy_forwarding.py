@@ -12,7 +12,7 @@ import pytest
 from dray.cli.views.access_log import AccessLogFormatter
 from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme
-from dray.node.ingress.core import caddy
+from dray.node.features.ingress.core import caddy
 from dray.views import LogLine, RouteStatus
 from tests.builders import a_slot, task_id
 from tests.caddy_proxy import SERVICE, Message, Replica, run_proxy, send_request

@@ -11,8 +11,8 @@ from dray.cluster.ingress import CONFIG
 from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.daemon.log import get_logger
 from dray.model import IngressRoute, IngressScheme, ServiceKey
-from dray.node.ingress import proxy as proxy_module
-from dray.node.ingress.core import caddy
+from dray.node.features.ingress import proxy as proxy_module
+from dray.node.features.ingress.core import caddy
 from tests.caddy_proxy import listen_on_loopback, run_caddy, send_request, wait_until
 from tests.lab.ports import free_port
 

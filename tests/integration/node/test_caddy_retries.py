@@ -11,7 +11,7 @@ import pytest
 
 from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme
-from dray.node.ingress.core import caddy
+from dray.node.features.ingress.core import caddy
 from tests.caddy_proxy import SERVICE, Replica, run_proxy, send_request, wait_until
 from tests.lab.ports import free_port
 

@@ -418,7 +418,7 @@ async def test_a_removed_machine_joins_again_as_a_new_node(
     tmp_path: Path, files: TlsFiles, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a new token and another id, as gossip never takes back the old one."""
-    monkeypatch.setattr("dray.node.agent.session.stream.REMOVED_RETRY_DELAY_S", 0.1)
+    monkeypatch.setattr("dray.node.session.stream.REMOVED_RETRY_DELAY_S", 0.1)
     folder = tmp_path / "n"
 
     def own_id() -> str:

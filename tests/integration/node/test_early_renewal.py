@@ -16,10 +16,10 @@ from dray.clock import SystemClock
 from dray.cluster.node_messages import GRANT_S, GrantClaim
 from dray.daemon.log import get_logger
 from dray.model import Epoch, StoreRevision
-from dray.node.agent.disk.atomic_files import lock_directory
-from dray.node.agent.session import early_renewal
-from dray.node.agent.session.fallback_renewal import renew_overdue_leases
 from dray.node.guard.guard import Guard, GuardedTask
+from dray.node.session import early_renewal
+from dray.node.session.fallback_renewal import renew_overdue_leases
+from dray.node.system.files import lock_directory
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.store.interface import Compare, CompareField
 from tests.builders import CLUSTER_ID, a_slot, a_task, an_id, node_id, task_id

@@ -10,7 +10,7 @@ import pytest
 
 from dray.cluster.metrics import MetricsDocument
 from dray.errors import NotFound, Unavailable
-from dray.node.monitoring.endpoint import serve_requests
+from dray.node.features.monitoring.endpoint import serve_requests
 
 BODY = b"up 1\n"
 COMPRESSED = gzip.compress(BODY)

@@ -38,18 +38,18 @@ from dray.model import (
 from dray.names import NodeId, SchedulerId, id_text
 from dray.node.agent.agent import Agent, AgentDependencies, AgentSettings
 from dray.node.agent.disk.data_directory import DataDirectory
-from dray.node.agent.faults import FaultRegistry
 from dray.node.agent.null_adapters import EmptyView, NullDiscovery, SingleDockerNetwork
-from dray.node.agent.session import relays as relay_module
-from dray.node.agent.session.relays import RelayDependencies, RelayServer
-from dray.node.agent.session.reports import StatusReporter
-from dray.node.agent.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.certificate.files import CertificateStore
-from dray.node.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.dns.service import NodeDns
 from dray.node.resources.core.usage_history import UsageRecorder
+from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.runtime.interface import PullProgress as Progress
+from dray.node.session import relays as relay_module
+from dray.node.session.relays import RelayDependencies, RelayServer
+from dray.node.session.reports import StatusReporter
+from dray.node.session.stream import Session, SessionDependencies, SessionSettings
+from dray.node.system.faults import FaultRegistry
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core import keys
@@ -477,7 +477,7 @@ async def test_a_node_that_was_removed_ends_what_it_runs(
     tmp_path: Path, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its tasks run elsewhere; also if it was off meanwhile, and starts from its disk."""
-    monkeypatch.setattr("dray.node.agent.session.stream.REMOVED_RETRY_DELAY_S", 0.1)
+    monkeypatch.setattr("dray.node.session.stream.REMOVED_RETRY_DELAY_S", 0.1)
     folder = tmp_path / "n"
     async with scheduler() as (cluster, address):
         async with daemon(folder, engine, (address,)) as node:

@@ -14,7 +14,7 @@ from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaRepor
 from dray.daemon.log import get_logger
 from dray.model import Mount, MountKind, VolumeSpec
 from dray.names import ClusterId
-from dray.node.core.volumes import build_volume_request
+from dray.node.runtime.core.volumes import build_volume_request
 from dray.node.volumes.capture import PauseRegistry
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.runtime import PoolRuntime

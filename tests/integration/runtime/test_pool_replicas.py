@@ -18,7 +18,7 @@ from dray.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from dray.node.core.volumes import build_volume_request
+from dray.node.runtime.core.volumes import build_volume_request
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes.pool import blocking, grower
 from dray.node.volumes.pool.conversion import Conversions

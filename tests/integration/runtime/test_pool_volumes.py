@@ -13,9 +13,9 @@ import pytest
 
 from dray.cluster.backup_jobs import BackupSource, VolumeBackupJob
 from dray.errors import FailedPrecondition, NotFound
-from dray.node.backups.context import JobContext
-from dray.node.backups.save import back_up_volumes
-from dray.node.backups.scratch import ScratchDirectories
+from dray.node.features.volumes.backups.context import JobContext
+from dray.node.features.volumes.backups.save import back_up_volumes
+from dray.node.features.volumes.backups.scratch import ScratchDirectories
 from dray.node.runtime.interface import Refused
 from dray.node.volumes.pool import conversion, records, replacement
 from dray.node.volumes.pool.departure import release_pool

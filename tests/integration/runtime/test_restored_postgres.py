@@ -11,7 +11,7 @@ import pytest
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.model import AttemptState, ImageOptions, Mount, MountKind, ProjectParts, VolumeSpec
-from dray.node.backups.health_check import check_restored_data
+from dray.node.features.volumes.backups.health_check import check_restored_data
 from dray.node.runtime.interface import LogQuery
 from tests.contract.runtime.rig import DockerRig
 from tests.integration.node.volume_files import describe

@@ -22,8 +22,8 @@ from dray.machine.superseded import mark_etcd_data_stale
 from dray.model import ClusterRecord, Epoch, NodeRecord
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import NodeConfig
-from dray.node.agent.session import identity_check
-from dray.node.clones import HostRecord, read_host_record, write_host_record
+from dray.node.features.identity.clones import HostRecord, read_host_record, write_host_record
+from dray.node.session import identity_check
 from dray.views import EtcdStatus, GetStatusResponse, LeaderStatus
 from tests.builders import CLUSTER_ID, an_id, node_id
 

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from dray.errors import Unavailable
-from dray.node import cleanup
 from dray.node.agent.disk.data_directory import DataDirectory
+from dray.node.commands import cleanup
 from tests.builders import CLUSTER_ID
 
 

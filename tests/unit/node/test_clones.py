@@ -7,8 +7,8 @@ import pytest
 
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
-from dray.node import clones
-from dray.node.clones import (
+from dray.node.features.identity import clones
+from dray.node.features.identity.clones import (
     ORIGINAL_RECONNECT_WAIT_S,
     CloneDetector,
     HostRecord,

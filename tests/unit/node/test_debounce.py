@@ -7,7 +7,7 @@ import itertools
 
 from dray.clock import ManualClock
 from dray.model import MemberState, ServiceKey
-from dray.node.debounce import DebouncedViewSource
+from dray.node.dns.debounce import DebouncedViewSource
 from tests.contract.facts.builders import WEB, member
 from tests.unit.node.made_views import Gossip
 

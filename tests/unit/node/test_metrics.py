@@ -8,8 +8,8 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 from dray.model import MemberState, NodeUsage, RouteRequests, ServiceKey
 from dray.node.dns.core.config import ServerCounts
+from dray.node.features.monitoring.metrics import NodeMetrics
 from dray.node.gossip.core.interface import GossipCounters
-from dray.node.metrics import NodeMetrics
 from tests.builders import task_id
 
 WEB: Final = ServiceKey("shop", "web")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.node.systemd_scope import wrap_in_systemd_scope
+from dray.node.system.systemd import wrap_in_systemd_scope
 
 COMMAND = ("python3", "-m", "dray.node.dns.child")
 

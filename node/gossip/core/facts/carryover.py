@@ -28,7 +28,7 @@ from dray.model import (
 from dray.names import NodeId
 from dray.node.gossip.core.facts.packing import decode_service_facts, parse_service_fact_name
 from dray.node.gossip.core.facts.store import FactStoreView
-from dray.node.gossip.core.members.rumours import is_daemon_down
+from dray.node.gossip.core.wire.rumours import is_daemon_down
 
 __all__ = ["RETAINED_FACT_TTL_S", "RestartFactRetainer"]
 

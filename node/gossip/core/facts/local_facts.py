@@ -10,9 +10,10 @@ from typing import Final
 
 from dray.model import FACTS_BYTES_MAX, Fact, FactKey, FactVersion
 from dray.names import NodeId
-from dray.node.gossip.core.facts.packing import FACT_NAME_BYTES_MAX, FACT_VALUE_BYTES_MAX
+from dray.node.gossip.core.facts.packing import FACT_VALUE_BYTES_MAX
 from dray.node.gossip.core.facts.store import FactStore, MergeResult, fact_size_bytes
 from dray.node.gossip.core.interface import FactRefused, PublishFact
+from dray.node.gossip.core.wire.messages import FACT_NAME_BYTES_MAX
 
 __all__ = ["LocalFactPublisher"]
 

@@ -49,16 +49,6 @@ from dray.node.gossip.core.wire.binary import (
     unpack_ip_address,
 )
 
-__all__ = [
-    "FACT_NAME_BYTES_MAX",
-    "FACT_VALUE_BYTES_MAX",
-    "decode_service_facts",
-    "encode_service_facts",
-    "parse_service_fact_name",
-    "service_fact_name",
-]
-
-FACT_NAME_BYTES_MAX: Final = 200  # "service:", a project of 63, "/", a service's name of 128
 FACT_VALUE_BYTES_MAX: Final = 16_384  # bytes; half of what a node may publish in all
 ENDPOINTS_PER_FACT_MAX: Final = 508  # tasks of a node
 PUBLISHED_PORTS_MAX: Final = 256

@@ -42,7 +42,6 @@ from dray.model import (
 from dray.names import NodeId, id_bytes
 from dray.node.core.usable_endpoints import is_ready, keeps_ready_endpoints
 from dray.node.gossip.core.facts.packing import (
-    FACT_NAME_BYTES_MAX,
     FACT_VALUE_BYTES_MAX,
     decode_service_facts,
     parse_service_fact_name,
@@ -52,9 +51,9 @@ from dray.node.gossip.core.facts.zones import (
     parse_preference_fact_name,
     preference_fact_name,
 )
-from dray.node.gossip.core.members.rumours import is_daemon_down, is_present, rumour_precedence
 from dray.node.gossip.core.wire.binary import CODEC_CACHE_SIZE, MalformedData
-from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT
+from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT, FACT_NAME_BYTES_MAX
+from dray.node.gossip.core.wire.rumours import is_daemon_down, is_present, rumour_precedence
 from dray.utils.sharded_map import ShardedMap, ShardedMapView
 
 __all__ = [

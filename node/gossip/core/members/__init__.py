@@ -1,1 +1,1 @@
-"""SWIM membership and failure detection: the member list, probes and suspicions."""
+"""The member list, and what this node has observed of each member."""

@@ -16,7 +16,7 @@ from dray.model import MEMBERS_MAX, Member, MemberState
 from dray.names import NodeId
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.interface import GossipAddress, Rng
-from dray.node.gossip.core.members.rumours import (
+from dray.node.gossip.core.wire.rumours import (
     BOOT_NUMBER_MAX,
     Rumour,
     apply_rumour,

@@ -24,17 +24,10 @@ from typing import Final
 
 from dray.model import FactKey, FactVersion, MemberState, ReachKind
 from dray.names import NodeId
-from dray.node.gossip.core.facts.packing import FACT_NAME_BYTES_MAX
 from dray.node.gossip.core.interface import (
     DATAGRAM_BYTES_MAX,
     STREAM_MESSAGE_BYTES_MAX,
     GossipAddress,
-)
-from dray.node.gossip.core.members.rumours import (
-    BOOT_NUMBER_MAX,
-    GOSSIPED_STATES,
-    INCARNATION_MAX,
-    Rumour,
 )
 from dray.node.gossip.core.wire.binary import (
     CODEC_CACHE_SIZE,
@@ -45,6 +38,7 @@ from dray.node.gossip.core.wire.binary import (
 )
 from dray.node.gossip.core.wire.messages import (
     DIGEST_BUCKET_COUNT,
+    FACT_NAME_BYTES_MAX,
     FRAGMENT_BYTES_MAX,
     FRAGMENTS_PER_FACT_MAX,
     PULL_ENTRIES_MAX,
@@ -67,6 +61,12 @@ from dray.node.gossip.core.wire.messages import (
     SyncMembers,
     VerifySuspect,
     WrongTarget,
+)
+from dray.node.gossip.core.wire.rumours import (
+    BOOT_NUMBER_MAX,
+    GOSSIPED_STATES,
+    INCARNATION_MAX,
+    Rumour,
 )
 
 __all__ = [

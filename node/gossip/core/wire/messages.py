@@ -13,39 +13,14 @@ from typing import Final, TypeAlias
 from dray.model import MEMBERS_MAX, FactKey, FactVersion
 from dray.names import ClusterId, NodeId
 from dray.node.gossip.core.interface import GossipAddress
-from dray.node.gossip.core.members.rumours import Rumour
-
-__all__ = [
-    "DIGEST_BUCKET_COUNT",
-    "FRAGMENTS_PER_FACT_MAX",
-    "FRAGMENT_BYTES_MAX",
-    "PULL_ENTRIES_MAX",
-    "Ack",
-    "Datagram",
-    "FactFragment",
-    "FactRange",
-    "MemberEntry",
-    "Message",
-    "Nack",
-    "PiggybackOnly",
-    "Ping",
-    "PingRequest",
-    "PullRequest",
-    "PullRequired",
-    "PullResponse",
-    "SenderHeader",
-    "SyncBuckets",
-    "SyncFacts",
-    "SyncMembers",
-    "VerifySuspect",
-    "WrongTarget",
-    "cluster_tag",
-]
+from dray.node.gossip.core.wire.rumours import Rumour
 
 DIGEST_BUCKET_COUNT: Final = 64  # member ids by their top 6 bits
 FRAGMENT_BYTES_MAX: Final = 800  # of a fact's value; with the longest name and header it fits
 FRAGMENTS_PER_FACT_MAX: Final = 32  # 25,600 bytes: above the limit of one value
 PULL_ENTRIES_MAX: Final = MEMBERS_MAX + MEMBERS_MAX // 4
+
+FACT_NAME_BYTES_MAX: Final = 200  # "service:", a project of 63, "/", a service's name of 128
 
 
 @dataclass(frozen=True, slots=True)

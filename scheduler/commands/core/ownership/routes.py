@@ -1,6 +1,6 @@
 """Keeps the projects that share a host name from taking each other's requests.
 
-This mirrors the order of the proxy's routes (`node/ingress/core/caddy.py`): exact names before
+This mirrors the order of the proxy's routes (`node/features/ingress`): exact names before
 wildcards, then redirects, then longer paths, which match in any case.
 """
 

@@ -46,7 +46,7 @@ from dray.node.agent.core.container_request import (
 )
 from dray.node.agent.core.published_endpoints import build_service_facts, list_dns_clients
 from dray.node.agent.core.task import TaskState
-from dray.node.core.volumes import filter_removable_volumes, plan_volumes
+from dray.node.runtime.core.volumes import filter_removable_volumes, plan_volumes
 from dray.node.runtime.interface import ContainerNetwork, Refused, Volume
 from tests.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
 

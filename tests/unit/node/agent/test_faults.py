@@ -6,7 +6,7 @@ import structlog
 
 from dray.clock import ManualClock
 from dray.model import Fault, FaultKind
-from dray.node.agent.faults import MESSAGE_CHARS_MAX, FaultRegistry
+from dray.node.system.faults import MESSAGE_CHARS_MAX, FaultRegistry
 
 
 def test_several_of_one_kind_are_one_with_all_sentences() -> None:

@@ -12,8 +12,8 @@ from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.model import AttemptState, Endpoint, EndpointView, FaultKind, MemberState
 from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON, may_have_lost_successor
-from dray.node.agent.faults import FaultRegistry
 from dray.node.agent.null_adapters import EmptyView
+from dray.node.system.faults import FaultRegistry
 from tests.node_agent import EPOCH, NODE, a_task, task_id
 from tests.node_machine import Machine
 

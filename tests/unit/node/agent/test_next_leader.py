@@ -13,7 +13,7 @@ from dray.addresses import HostPort
 from dray.clock import ManualClock
 from dray.model import Member, MemberState, ReachKind, WitnessEvidence
 from dray.node.agent.null_adapters import EmptyView, NullDiscovery
-from dray.node.agent.session.leader_failover import is_host_unresponsive, wait_for_next_leader
+from dray.node.session.leader_failover import is_host_unresponsive, wait_for_next_leader
 from tests.builders import node_id
 
 LEADER, OTHER, DEAD = (HostPort(f"10.0.0.{number}", 7400) for number in (1, 2, 3))

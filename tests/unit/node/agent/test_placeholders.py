@@ -26,7 +26,7 @@ from dray.model import (
 from dray.node.agent.core.container_request import AttemptSpec, ContentFileRequest
 from dray.node.agent.core.placeholders import build_placeholder_values, expand_placeholders
 from dray.node.agent.tasks.contents import Content, ContentFileStore, TemplateRenderer
-from dray.node.core.volumes import VolumePlan, plan_volumes
+from dray.node.runtime.core.volumes import VolumePlan, plan_volumes
 from dray.node.runtime.interface import Refused
 from dray.templates.swarm import expand_file_content
 from tests.fakes.engine import FakeEngine

@@ -48,7 +48,7 @@ from dray.node.agent.core.task import (
     build_attempt_report,
     next_command,
 )
-from dray.node.monitoring.core.containers import list_restart_samples
+from dray.node.features.monitoring.core.containers import list_restart_samples
 from dray.node.runtime.interface import RefusalKind, Refused
 
 S = AttemptState

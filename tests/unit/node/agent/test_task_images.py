@@ -25,8 +25,6 @@ from dray.model import (
 )
 from dray.node.agent.agent import AgentDependencies
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
-from dray.node.agent.session import image_queries
-from dray.node.agent.session.image_queries import export_image
 from dray.node.agent.tasks.contents import Content, ContentFileStore
 from dray.node.agent.tasks.images import TaskImageProvider
 from dray.node.runtime.docker.logins import retry_with_node_login
@@ -38,6 +36,8 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
+from dray.node.session import image_queries
+from dray.node.session.image_queries import export_image
 from dray.views import ImageLookup
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime

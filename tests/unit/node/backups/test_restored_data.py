@@ -28,7 +28,10 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.agent.tasks.contents import Content
-from dray.node.backups.health_check import check_restored_data, remove_leftover_containers
+from dray.node.features.volumes.backups.health_check import (
+    check_restored_data,
+    remove_leftover_containers,
+)
 from dray.node.runtime.interface import LogStream
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime

@@ -21,7 +21,7 @@ from dray.model import (
     Security,
 )
 from dray.node.agent.core.container_request import AttemptSpec
-from dray.node.backups.core.trial_container import (
+from dray.node.features.volumes.backups.core.trial_container import (
     SourceKind,
     build_trial_request,
     isolate_mount,

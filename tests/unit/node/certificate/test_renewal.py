@@ -21,10 +21,10 @@ from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.errors import Unavailable
 from dray.model import FaultKind
-from dray.node.agent.faults import FaultRegistry
 from dray.node.certificate.core.tls_diagnosis import HandshakeResult
 from dray.node.certificate.files import CertificateStore
 from dray.node.certificate.renewal import CertificateRenewer
+from dray.node.system.faults import FaultRegistry
 from dray.tls import Tls, TlsFiles
 
 DAY_S = 86_400.0

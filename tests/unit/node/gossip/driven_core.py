@@ -20,7 +20,6 @@ from dray.node.gossip.core.interface import (
     TimerFired,
     TimerKey,
 )
-from dray.node.gossip.core.members.rumours import Rumour
 from dray.node.gossip.core.swim import SwimCore
 from dray.node.gossip.core.wire.datagrams import decode_datagram, encode_datagram, encode_rumour
 from dray.node.gossip.core.wire.messages import (
@@ -31,6 +30,7 @@ from dray.node.gossip.core.wire.messages import (
     SenderHeader,
     cluster_tag,
 )
+from dray.node.gossip.core.wire.rumours import Rumour
 from tests.contract.facts.builders import node_id
 
 CLUSTER = ClusterId(id_text(bytes(16)))

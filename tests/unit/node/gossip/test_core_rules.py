@@ -18,7 +18,6 @@ from dray.node.gossip.core.interface import (
     TimerFired,
     TimerKey,
 )
-from dray.node.gossip.core.members.rumours import Rumour
 from dray.node.gossip.core.wire.datagrams import encode_datagram
 from dray.node.gossip.core.wire.messages import (
     Ack,
@@ -29,6 +28,7 @@ from dray.node.gossip.core.wire.messages import (
     SenderHeader,
     cluster_tag,
 )
+from dray.node.gossip.core.wire.rumours import Rumour
 from tests.contract.facts.builders import node_id
 from tests.unit.node.gossip.driven_core import (
     CLUSTER,

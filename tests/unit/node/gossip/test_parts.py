@@ -35,18 +35,18 @@ from dray.node.gossip.core.facts.store import (
     digest_bucket_of,
 )
 from dray.node.gossip.core.interface import GossipAddress, TimerFired, TimerKey
-from dray.node.gossip.core.members.probing import next_probe_round, probe_ring_offsets
 from dray.node.gossip.core.members.roster import KNOWN_MEMBERS_MAX, MemberList, sample_node_ids
-from dray.node.gossip.core.members.rumours import (
+from dray.node.gossip.core.protocol.outbox import Timers
+from dray.node.gossip.core.protocol.probing import next_probe_round, probe_ring_offsets
+from dray.node.gossip.core.protocol.suspicion import suspicion_timeout_s
+from dray.node.gossip.core.wire.binary import MalformedData
+from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT, FactFragment
+from dray.node.gossip.core.wire.rumours import (
     GOSSIPED_STATES,
     Rumour,
     apply_rumour,
     rumour_precedence,
 )
-from dray.node.gossip.core.members.suspicion import suspicion_timeout_s
-from dray.node.gossip.core.outbox import Timers
-from dray.node.gossip.core.wire.binary import MalformedData
-from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT, FactFragment
 from tests.contract.facts.builders import endpoint, fact, member, node_id
 
 

@@ -16,7 +16,6 @@ from dray.node.gossip.core.interface import (
     TimerKey,
     ViewChanged,
 )
-from dray.node.gossip.core.members.rumours import Rumour
 from dray.node.gossip.core.wire.datagrams import encode_datagram, encode_rumour
 from dray.node.gossip.core.wire.messages import (
     Ack,
@@ -28,6 +27,7 @@ from dray.node.gossip.core.wire.messages import (
     WrongTarget,
     cluster_tag,
 )
+from dray.node.gossip.core.wire.rumours import Rumour
 from tests.contract.facts.builders import node_id
 from tests.unit.node.gossip.driven_core import (
     CLUSTER,

@@ -11,7 +11,8 @@ from dray.names import NodeId, id_text
 from dray.node.gossip.core.broadcast_queue import pack_items
 from dray.node.gossip.core.facts.fragments import FactReassembler
 from dray.node.gossip.core.facts.store import FactStore
-from dray.node.gossip.core.facts.sync import (
+from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, GossipAddress
+from dray.node.gossip.core.protocol.sync import (
     PULL_CHUNK_BYTES,
     SyncReply,
     build_pull_request,
@@ -20,8 +21,6 @@ from dray.node.gossip.core.facts.sync import (
     respond_to_member_list,
     respond_to_pull,
 )
-from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, GossipAddress
-from dray.node.gossip.core.members.rumours import Rumour, apply_rumour, rumour_precedence
 from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.datagrams import (
     decode_datagram,
@@ -39,6 +38,7 @@ from dray.node.gossip.core.wire.messages import (
     SyncFacts,
     SyncMembers,
 )
+from dray.node.gossip.core.wire.rumours import Rumour, apply_rumour, rumour_precedence
 from tests.contract.facts.builders import fact, member, node_id
 
 LONGEST = SenderHeader(

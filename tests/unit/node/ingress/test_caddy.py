@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme, ServiceKey
-from dray.node.ingress.core.caddy import build_caddy_config
+from dray.node.features.ingress.core.caddy import build_caddy_config
 
 WEB: Final = ServiceKey("shop", "my_web")
 TOLD: Final = IngressConfig(

@@ -6,7 +6,11 @@ import pytest
 
 from dray.cluster.node_messages import IngressCertificate, IngressConfig, IngressTarget
 from dray.model import IngressRoute, ServiceKey
-from dray.node.ingress.core.isolation import find_rejected_parts, list_loaded_routes, omit_rejected
+from dray.node.features.ingress.core.isolation import (
+    find_rejected_parts,
+    list_loaded_routes,
+    omit_rejected,
+)
 
 BAD_PORT = 666
 

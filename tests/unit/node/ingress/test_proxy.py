@@ -12,7 +12,7 @@ from dray.cluster.ingress import CONFIG
 from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.daemon.log import get_logger
 from dray.model import IngressRoute, ServiceKey
-from dray.node.ingress.proxy import RETRY_INTERVAL_S, ProxyConfigurator
+from dray.node.features.ingress.proxy import RETRY_INTERVAL_S, ProxyConfigurator
 
 
 async def test_a_proxy_does_not_start_again_with_what_it_has_refused(

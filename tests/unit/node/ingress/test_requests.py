@@ -12,13 +12,13 @@ from dray.clock import ManualClock
 from dray.cluster.ingress import REQUESTS
 from dray.model import DURATIONS_S, ServiceKey
 from dray.names import TaskId
-from dray.node.ingress.core import requests
-from dray.node.ingress.core.requests import (
+from dray.node.features.ingress.core import requests
+from dray.node.features.ingress.core.requests import (
     SAMPLE_EVERY_NTH,
     SAMPLING_THRESHOLD_PER_S,
     RequestCounter,
 )
-from dray.node.ingress.requests import AccessLogTailer
+from dray.node.features.ingress.requests import AccessLogTailer
 from tests.builders import task_id
 from tests.dns_world import World
 

@@ -13,11 +13,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from dray.daemon.exposition import build_families, render_compressed
 from dray.model import NetworkMode, ResourceLimits
 from dray.node.agent.core.task import TaskState
-from dray.node.monitoring.core.containers import (
-    METRICS,
-    ContainerCounters,
-    list_container_samples,
-)
+from dray.node.features.monitoring.core.containers import METRICS, list_container_samples
+from dray.node.resources.core.capacity import ContainerCounters
 from dray.node.resources.proc_files import CgroupFiles, read_container_counters
 from tests.builders import a_service, a_slot, task_id
 

@@ -12,10 +12,10 @@ import pytest
 from dray.clock import SystemClock
 from dray.daemon.log import get_logger
 from dray.model import FaultKind
-from dray.node.agent.faults import FaultRegistry
 from dray.node.resources.core.capacity import DiskReading
 from dray.node.resources.monitor import HostMonitor
 from dray.node.resources.proc_files import CgroupFiles, TaskReading
+from dray.node.system.faults import FaultRegistry
 from dray.views import UsageQuery, UsageSeries
 from tests.builders import a_slot, task_id
 from tests.fakes.engine import FakeEngine

@@ -1,0 +1,1 @@
+"""Commands that work on a node without its daemon: `dray node doctor` and `dray leave`."""

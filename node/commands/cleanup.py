@@ -1,0 +1,236 @@
+"""Removes the node daemon's containers, network and runtime files from a host, for `dray leave`.
+
+The daemon has stopped by then. The caller removes the data directory last, so that a failed
+clean-up can be retried.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from dray.addresses import HostPort
+from dray.clock import SystemClock
+from dray.daemon.log import get_logger
+from dray.errors import DrayError, FailedPrecondition
+from dray.model import TaskSpecEntry
+from dray.names import ClusterId
+from dray.node.agent.core.container_request import make_placeholder_attempt
+from dray.node.agent.core.task import TaskState
+from dray.node.agent.disk.data_directory import DataDirectory
+from dray.node.agent.shutdown import stop_without_agent
+from dray.node.dns.handover import kill_previous_server
+from dray.node.features.volumes.backups.health_check import remove_leftover_containers
+from dray.node.fence import stop_fence
+from dray.node.network.docker_network import DockerNetworkClient
+from dray.node.network.ipv6.node_ipv6 import remove_ipv6
+from dray.node.network.linux import removal
+from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
+from dray.node.runtime.interface import Runtime
+from dray.node.settings import NodeSettings
+from dray.node.system.files import lock_directory
+from dray.node.volumes.pool.departure import finish_changes, release_pool
+from dray.node.volumes.pool.pool import POOL_DIRECTORY, Pool
+from dray.node.volumes.pool.runtime import PoolRuntime
+from dray.tls import TlsFiles
+
+__all__ = [
+    "CleanupResult",
+    "NodeInstallation",
+    "clean_up",
+    "read_installation",
+    "stop_and_remove_containers",
+]
+
+# Placeholders for required settings, in case the settings were already removed.
+PLACEHOLDER_SETTINGS: Final = {
+    "DRAY_NODE_SCHEDULER": "127.0.0.1:7400",
+    "DRAY_NODE_NAME": "unnamed",
+    "DRAY_NODE_ADVERTISE": "127.0.0.1",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class NodeInstallation:
+    """This host's cluster membership, as recorded in the daemon's files.
+
+    Attributes:
+        node_id: Empty: the daemon never joined a cluster.
+        name: Its name.
+        cluster_id: Its cluster; empty: none.
+        schedulers: Of the cluster.
+        tls: How the daemon authenticates to them; None: it has no certificate.
+        is_insecure: Whether the daemon talks to them without TLS.
+        data_dir: The daemon's data directory.
+        run_dir: Its run directory, on tmpfs.
+        engine_socket: Socket of the Docker Engine.
+        pool: The directory that it was given for replicated volumes, if any.
+    """
+
+    node_id: str
+    name: str
+    cluster_id: str
+    schedulers: tuple[HostPort, ...]
+    tls: TlsFiles | None
+    is_insecure: bool
+    data_dir: Path
+    run_dir: Path
+    engine_socket: Path
+    pool: Path | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class CleanupResult:
+    """The result of a clean-up.
+
+    Attributes:
+        containers_removed: How many were removed.
+        volumes_kept: Names of the cluster's volumes that are still there.
+        volumes_removed: How many are not.
+    """
+
+    containers_removed: int = 0
+    volumes_kept: tuple[str, ...] = ()
+    volumes_removed: int = 0
+
+
+def read_installation(variables: Mapping[str, str], file: Path) -> NodeInstallation:
+    """Read the daemon's settings and files; blocks.
+
+    Args:
+        variables: Those of the daemon's unit.
+        file: Its TOML file, which may be missing.
+
+    Raises:
+        DrayError: A setting is wrong, or a file cannot be read.
+    """
+    has_settings = bool(variables) or file.is_file()
+    settings = NodeSettings.load(
+        [], variables if has_settings else PLACEHOLDER_SETTINGS, default_file=file
+    )
+    config = DataDirectory(settings.data_dir).read_config()
+    return NodeInstallation(
+        node_id="" if config is None else config.record.node_id,
+        name=settings.name if config is None else config.record.name,
+        cluster_id="" if config is None else config.record.cluster_id,
+        schedulers=tuple(
+            dict.fromkeys((*settings.scheduler, *(config.schedulers if config else ())))
+        ),
+        tls=settings.tls_files,
+        is_insecure=settings.insecure,
+        data_dir=settings.data_dir,
+        run_dir=settings.run_dir,
+        engine_socket=Path(settings.docker_host.removeprefix("unix://")),
+        pool=settings.pool,
+    )
+
+
+async def clean_up(
+    installation: NodeInstallation, *, remove_volumes: bool = False
+) -> CleanupResult:
+    """Stop and remove the cluster's containers, then the network, then the run directory.
+
+    Images stay, and volumes unless they are to go. It may be repeated.
+
+    Raises:
+        FailedPrecondition: A daemon runs, or a container that is not the cluster's is in the way.
+        DrayError: Docker or a tool on the host failed.
+    """
+    lock = await asyncio.to_thread(_lock_data_directory, installation.data_dir)
+    pool = Pool(installation.data_dir / POOL_DIRECTORY, installation.pool, None, get_logger("pool"))
+    runtime = PoolRuntime(installation.engine_socket, pool)
+    networks = DockerNetworkClient(installation.engine_socket)
+    try:
+        remains = CleanupResult()
+        if installation.cluster_id:
+            cluster_id = ClusterId(installation.cluster_id)
+            count = await stop_and_remove_containers(
+                runtime, cluster_id, DataDirectory(installation.data_dir)
+            )
+            remains = await _clean_up_volumes(runtime, cluster_id, count, remove=remove_volumes)
+        elif await pool.exists() and pool.is_in_file:
+            raise FailedPrecondition(
+                f"{pool.directory} may hold volumes of a cluster that this host has no record of",
+                hint="unmount it, move it elsewhere, and run the command again",
+            )
+        await networks.remove()
+        await asyncio.to_thread(stop_fence, installation.run_dir)
+        await asyncio.to_thread(kill_previous_server, installation.run_dir / "names")
+        await asyncio.to_thread(remove_ipv6, installation.run_dir)
+        await asyncio.to_thread(removal.remove_host_network_config)
+        await asyncio.to_thread(shutil.rmtree, installation.run_dir, ignore_errors=True)
+    finally:
+        await networks.close()
+        await runtime.close()
+        if lock >= 0:
+            os.close(lock)
+    return remains
+
+
+def _lock_data_directory(directory: Path) -> int:
+    """Return the lock descriptor that keeps a daemon from starting; -1 without a directory."""
+    if not directory.is_dir():
+        return -1
+    try:
+        return lock_directory(directory)
+    except FailedPrecondition as error:
+        raise FailedPrecondition(
+            f"a node daemon is still running on this host: {error.message}",
+            hint="stop it, then run the command again",
+        ) from error
+
+
+async def stop_and_remove_containers(
+    runtime: Runtime, cluster_id: ClusterId, disk: DataDirectory
+) -> int:
+    """Stop all containers of a cluster as its daemon would, remove them, and return the number.
+
+    Raises:
+        DrayError: The engine does not respond, or a process does not exit.
+    """
+    assigned = await asyncio.to_thread(disk.read_assignment)
+
+    def entry_of(state: TaskState) -> TaskSpecEntry:
+        task = None if assigned is None else assigned.tasks.get(state.task_id)
+        if assigned is None or task is None:
+            return make_placeholder_attempt(cluster_id, "", state.task_id, state.slot, 1).spec_entry
+        return assigned.get_spec_entry(task)
+
+    await remove_leftover_containers(runtime, cluster_id)
+    containers = await runtime.list_containers(cluster_id)
+    failure: Exception | None = None
+    try:
+        await stop_without_agent(runtime, SystemClock(), containers, entry_of)
+    except* DrayError as group:
+        failure = group.exceptions[0]
+    if failure is not None:
+        raise failure  # Python 3.11.2 wraps an error raised inside `except*` in a new group
+    for container in containers:
+        await runtime.remove(container.container_id)
+    await runtime.release_kept_volumes(cluster_id)
+    return len(containers)
+
+
+async def _clean_up_volumes(
+    runtime: PoolRuntime, cluster_id: ClusterId, containers: int, *, remove: bool
+) -> CleanupResult:
+    """Remove the cluster's volumes, or keep them outside of the data directory.
+
+    Raises:
+        FailedPrecondition: One is in use, or cannot be moved out of the pool.
+    """
+    await finish_changes(runtime)
+    label = (LABEL_VOLUME_CLUSTER, cluster_id)
+    removed = await runtime.list_volumes(label) if remove else ()
+    for volume in removed:
+        refused = await runtime.remove_volume(volume.name)
+        if refused is not None:
+            raise FailedPrecondition(f"volume {volume.name} was not removed: {refused.message}")
+    await release_pool(runtime, cluster_id, keep_replicas=not remove)
+    kept = tuple(volume.name for volume in await runtime.list_volumes(label))
+    return CleanupResult(containers, kept, len(removed))

@@ -1,0 +1,1 @@
+"""Protects the node's identity: certificate renewal, clone detection and rejoining."""

@@ -1,0 +1,1 @@
+"""Runs gossip, the overlay network and DNS, and keeps them in step with the cluster."""

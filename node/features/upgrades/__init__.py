@@ -1,0 +1,1 @@
+"""The node daemon's side of cluster upgrades."""

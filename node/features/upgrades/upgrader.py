@@ -1,0 +1,111 @@
+"""Passes the leader's upgrade orders to the host's upgrade job, and reports their outcome."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from dray.addresses import HostPort
+from dray.clock import Clock
+from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
+from dray.daemon.log import Logger
+from dray.errors import DrayError, FailedPrecondition
+from dray.machine.upgrade_job import UpgradeJob
+from dray.node.system.signals import ChangeSignal
+
+__all__ = ["NodeUpgrader"]
+
+POLL_INTERVAL_S: Final = 0.2  # while a job runs
+IDLE_POLL_INTERVAL_S: Final = 60.0
+
+
+class NodeUpgrader:
+    """The node daemon's side of upgrades."""
+
+    def __init__(self, job: UpgradeJob, data_dir: Path, clock: Clock, log: Logger) -> None:
+        """Store the dependencies; `data_dir` shows whether this is the host's own daemon."""
+        self._job = job
+        self._is_host_daemon = data_dir == job.directory.with_name("node")
+        self._clock = clock
+        self._log = log
+        self._report: UpgradeReport | None = None
+        self._refusal: UpgradeReport | None = None  # of an order that could not be stored
+        self._ended_before_start: UpgradeOrder | None = None
+        self._changed = ChangeSignal()
+        self._order: UpgradeOrder | None = None
+        self._has_order = asyncio.Event()
+
+    def accept_order(self, order: UpgradeOrder) -> None:
+        """Take an order of the leader, which repeats it until a report shows it."""
+        self._order = order
+        self._has_order.set()
+
+    async def is_switching(self) -> bool:
+        """Return whether the job is restarting the daemons."""
+        report = await self._poll()
+        return report.is_running and bool(report.order and report.order.step is UpgradeStep.SWITCH)
+
+    async def send_reports(self, send: Callable[[UpgradeReport], Awaitable[None]]) -> None:
+        """Send the report, and again whenever it changes, until cancelled."""
+        number = -1
+        while True:
+            number = await self._changed.wait(number)
+            if self._report is not None:
+                await send(self._report)
+
+    async def run(
+        self, is_ready: Callable[[], bool], list_schedulers: Callable[[], Sequence[HostPort]]
+    ) -> None:
+        """Start jobs and follow them until cancelled.
+
+        Args:
+            is_ready: Returns whether the daemon has adopted its containers and has a leader.
+            list_schedulers: Returns the addresses to download bundles from.
+        """
+        if self._is_host_daemon:
+            await asyncio.to_thread(self._job.discard_interrupted_staging)
+            self._ended_before_start = await asyncio.to_thread(self._job.find_ended_order)
+        while True:
+            self._has_order.clear()
+            order, self._order = self._order, None
+            report = await self._poll()
+            if order is not None and order != report.order and not report.is_running:
+                await self._start(order, report, list_schedulers())
+                report = await self._poll()
+            if report != self._report:
+                self._report = report
+                self._changed.notify()
+            if report.is_running:
+                with contextlib.suppress(DrayError):  # the job then goes back
+                    await asyncio.to_thread(self._job.write_heartbeat, is_ready=is_ready())
+                await self._clock.sleep(POLL_INTERVAL_S)
+            else:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(IDLE_POLL_INTERVAL_S):
+                        await self._has_order.wait()
+
+    async def _poll(self) -> UpgradeReport:
+        if not self._is_host_daemon:
+            return self._refusal or UpgradeReport()
+        report = await asyncio.to_thread(self._job.poll)
+        if report.order is not None and report.order == self._ended_before_start:
+            report = replace(report, has_restarted=True)
+        return self._refusal if self._refusal and not report.is_running else report
+
+    async def _start(
+        self, order: UpgradeOrder, report: UpgradeReport, schedulers: Sequence[HostPort]
+    ) -> None:
+        self._log.info("upgrade step started", step=order.step.name.lower(), version=order.version)
+        self._refusal = None
+        try:
+            if not self._is_host_daemon:
+                raise FailedPrecondition(
+                    "this node was not set up by `dray init` or `dray join`: upgrade it by hand"
+                )
+            await asyncio.to_thread(self._job.start, order, schedulers)
+        except DrayError as error:
+            self._refusal = replace(report, order=order, problem=str(error), log_tail="")

@@ -1,0 +1,1 @@
+"""Serves copies, backups and replication of the node's volumes."""

@@ -1,0 +1,167 @@
+"""Runs the leader's backup jobs on this node: each is one operation on a restic repository."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final
+
+from dray.clock import Clock
+from dray.cluster.backup_jobs import (
+    BackupJob,
+    BackupReport,
+    ExpiryJob,
+    FileBackupJob,
+    RepositorySetup,
+    SavedSnapshot,
+    SnapshotQuery,
+    StoredSnapshot,
+    VerificationJob,
+    VolumeBackupJob,
+    VolumeRestoreJob,
+)
+from dray.daemon.log import Logger
+from dray.errors import DrayError, Unimplemented
+from dray.node.agent.agent import Agent
+from dray.node.features.volumes.backups.context import JobContext
+from dray.node.features.volumes.backups.health_check import remove_leftover_containers
+from dray.node.features.volumes.backups.restore import restore_volume, verify_backups
+from dray.node.features.volumes.backups.save import back_up_volumes
+from dray.node.features.volumes.backups.scratch import ScratchDirectories
+from dray.node.runtime.interface import Runtime
+from dray.node.volumes.transfers import VolumeTransfers
+from dray.restic.location import parse_location
+from dray.restic.repository import Repository, RepositoryAccess
+from dray.views import TransferProgress
+
+__all__ = ["BackupJobs"]
+
+PROGRESS_INTERVAL_S: Final = 1.0
+SNAPSHOTS_PER_REPORT_MAX: Final = 1_000
+_CLEANUP_RETRY_INTERVAL_S: Final = 10.0
+
+
+class BackupJobs:
+    """The backup jobs of a node."""
+
+    def __init__(
+        self, agent: Agent, runtime: Runtime, volumes: VolumeTransfers, clock: Clock, log: Logger
+    ) -> None:
+        """Store the dependencies; `run` cleans up after jobs."""
+        self._agent = agent
+        self._runtime = runtime
+        self._volumes = volumes
+        self._clock = clock
+        self._directory = agent.data_directory / "volume-backups"
+        self._scratch = ScratchDirectories(self._directory / "temporary", log)
+
+    async def run(self) -> None:
+        """Remove what interrupted jobs have left, until cancelled."""
+        # Containers first: they may use the directories. Only a job creates this directory.
+        has_run_jobs = await asyncio.to_thread(self._directory.exists)
+        while has_run_jobs and (cluster_id := self._agent.cluster_id):
+            try:
+                await remove_leftover_containers(self._runtime, cluster_id)
+                break
+            except DrayError:  # the engine is down
+                await self._clock.sleep(_CLEANUP_RETRY_INTERVAL_S)
+        await self._scratch.run()
+
+    async def execute(
+        self,
+        job: BackupJob,
+        send: Callable[[BackupReport], Awaitable[None]],
+        archive: AsyncIterator[bytes],
+        tunnel_command: tuple[str, ...],
+    ) -> None:
+        """Run a job, and report its progress every second, which also shows that it is alive.
+
+        Args:
+            job: The job.
+            send: Sends a report to the leader.
+            archive: The file that the leader sends, for a job that stores one.
+            tunnel_command: Reaches a repository on another node; empty: it is not on one.
+
+        Raises:
+            DrayError: The job failed.
+        """
+        secrets = job.credentials
+        access = RepositoryAccess(
+            job.url,
+            secrets.passphrase,
+            s3_access_key=secrets.s3_access_key,
+            s3_secret_key=secrets.s3_secret_key,
+            s3_region=secrets.s3_region,
+            ca_certificates=secrets.ca_certificates,
+            ssh_key=secrets.ssh_key,
+            known_hosts=secrets.known_hosts,
+            tunnel_command=tunnel_command,
+        )
+        context = JobContext(
+            *(self._agent, self._runtime, self._volumes, self._scratch, self._clock),
+            Repository(access, self._directory / "restic"),
+            node_name=job.node_name,
+            local_path="" if tunnel_command else parse_location(job.url).path,
+            send=send,
+            progress=TransferProgress("connecting"),
+        )
+        work = asyncio.create_task(_dispatch(context, job, archive), name="backup job")
+        try:
+            while not (await asyncio.wait({work}, timeout=PROGRESS_INTERVAL_S))[0]:
+                await send(BackupReport(progress=context.progress))
+            work.result()
+        finally:
+            work.cancel()
+            await asyncio.wait({work})
+
+
+async def _dispatch(context: JobContext, job: BackupJob, archive: AsyncIterator[bytes]) -> None:
+    repository = context.repository
+    match job:
+        case BackupJob(setup=RepositorySetup() as setup):
+            is_new = await repository.initialize(setup.node_password)
+            summary = "created a new repository" if is_new else "opened the existing repository"
+            await context.send(BackupReport(summary=summary))
+        case BackupJob(query=SnapshotQuery() as query):
+            await _list_snapshots(context, query)
+        case BackupJob(back_up=VolumeBackupJob() as backup):
+            await back_up_volumes(context, backup)
+        case BackupJob(store=FileBackupJob() as file):
+            await _store_file(context, file, archive)
+        case BackupJob(restore=VolumeRestoreJob() as restore):
+            await restore_volume(context, restore)
+        case BackupJob(verify=VerificationJob() as verification):
+            await context.send(BackupReport(summary=await verify_backups(context, verification)))
+        case BackupJob(expire=ExpiryJob() as expiry):
+            if expiry.snapshot_ids:
+                await repository.forget(expiry.snapshot_ids)
+            if expiry.frees_space:
+                await repository.prune()
+        case _:
+            raise Unimplemented(
+                "this node's version of dray does not support this request", hint="upgrade the node"
+            )
+
+
+async def _list_snapshots(context: JobContext, query: SnapshotQuery) -> None:
+    snapshots = [
+        StoredSnapshot(snapshot.snapshot_id, snapshot.unix_s, snapshot.host, snapshot.tags)
+        for snapshot in await context.repository.list_snapshots(query.tags)
+    ]
+    for first in range(0, len(snapshots), SNAPSHOTS_PER_REPORT_MAX):
+        part = tuple(snapshots[first : first + SNAPSHOTS_PER_REPORT_MAX])
+        await context.send(BackupReport(snapshots=part))
+
+
+async def _store_file(
+    context: JobContext, job: FileBackupJob, archive: AsyncIterator[bytes]
+) -> None:
+    context.begin_step("uploading")
+    now_s, host = context.clock.unix_s(), context.node_name
+    summary = await context.repository.back_up_stream(
+        archive, job.name, tags=job.tags, host=host, unix_s=now_s
+    )
+    snapshot = StoredSnapshot(summary.snapshot_id, now_s, host, job.tags)
+    warning = await context.describe_shared_disk(str(context.agent.data_directory))
+    saved = SavedSnapshot(job.name, snapshot, summary.added_bytes, warning=warning)
+    await context.send(BackupReport(saved=saved))

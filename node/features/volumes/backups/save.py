@@ -1,0 +1,181 @@
+"""Backs up volumes: runs the hooks, captures the files at one moment, and uploads them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dray.cluster.backup_jobs import (
+    BackupHook,
+    BackupReport,
+    BackupSource,
+    SavedSnapshot,
+    StoredSnapshot,
+    VolumeBackupJob,
+)
+from dray.cluster.backup_sizes import describe_shrinkage
+from dray.cluster.backup_tags import format_size_tag, format_tags, parse_tags
+from dray.errors import DrayError, FailedPrecondition, NotFound
+from dray.node.agent.tasks.hooks import execute_hook
+from dray.node.features.volumes.backups.context import JobContext
+from dray.node.features.volumes.backups.sizes import find_expected_bytes, measure_directory
+from dray.node.volumes.capture import CaptureSource, capture_directories
+from dray.node.volumes.pool.backups import find_pool, locate_disk, locate_scratch, open_snapshot
+
+__all__ = ["back_up_volumes"]
+
+_CANCELLED_HOOKS_TIMEOUT_S: Final = 10.0  # the daemon may be stopping
+
+
+async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
+    """Make one snapshot of each source, all with the same time, and report each.
+
+    Raises:
+        DrayError: It failed. Snapshots that were reported before are complete.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+        directories: dict[BackupSource, str] = {}
+        for source in job.sources:
+            stack.enter_context(context.volumes.lock(source.name))
+            if directory := await _locate_source(context, job, source):
+                directories[source] = directory
+        if not directories:
+            return
+        # A target that cannot be reached is no reason to run hooks or to pause a container.
+        directories = await _tag_expected_sizes(context, job, directories)
+        if not job.pause_s:
+            async with _run_hooks_around(context, job):
+                now_s = context.clock.unix_s()
+                for source, directory in directories.items():
+                    await _upload(context, source, directory, unix_s=now_s)
+            return
+        source, directory = next(iter(directories.items()))
+        if len(directories) == 1 and (pool := await find_pool(context.runtime, source.name)):
+            async with _run_hooks_around(context, job):
+                snapshot = await stack.enter_async_context(open_snapshot(pool, source.name))
+                now_s = context.clock.unix_s()
+            await _upload(context, source, directory, now_s, snapshot)
+            return
+        copies = {}
+        for source, directory in directories.items():
+            near = await locate_scratch(context.runtime, source.name, directory)
+            parent = await stack.enter_async_context(context.scratch.create(near))
+            copies[source] = CaptureSource(directory, f"{parent}/data")
+        async with _run_hooks_around(context, job):
+            result = await capture_directories(
+                list(copies.values()),
+                runtime=context.runtime,
+                pauses=context.agent.pauses,
+                clock=context.clock,
+                pause_timeout_s=job.pause_s,
+                on_progress=context.begin_step("copying"),
+            )
+            now_s = context.clock.unix_s()
+        size_bytes = result.size_bytes if len(copies) == 1 else None
+        for source, copy in copies.items():
+            await _upload(
+                context, source, copy.directory, now_s, copy.copy, result.paused_s, size_bytes
+            )
+
+
+async def _tag_expected_sizes(
+    context: JobContext, job: VolumeBackupJob, directories: Mapping[BackupSource, str]
+) -> dict[BackupSource, str]:
+    """Read the repository, and give each source the tag with the size of its earlier backups."""
+    repository = context.repository
+    snapshots = await repository.list_snapshots(format_tags(project=job.project))
+    if not job.instance_ids:
+        return dict(directories)
+    tagged = {}
+    for source, directory in directories.items():
+        earlier = () if job.accepts_size else snapshots
+        size_bytes = await find_expected_bytes(repository, earlier, source, job.instance_ids)
+        tagged[replace(source, tags=(*source.tags, f"expected={size_bytes}"))] = directory
+    return tagged
+
+
+async def _locate_source(context: JobContext, job: VolumeBackupJob, source: BackupSource) -> str:
+    """Return a source's directory; empty: there is nothing to save before a restore."""
+    try:
+        directory = await context.volumes.locate_data(job.project, source.name)
+    except NotFound:
+        if job.is_unused:
+            return ""
+        raise
+    if job.is_unused:
+        await context.volumes.check_unused(source.name)
+        return directory if await asyncio.to_thread(_has_entries, directory) else ""
+    return directory
+
+
+def _has_entries(directory: str) -> bool:
+    try:
+        with os.scandir(directory) as entries:
+            return any(True for _ in entries)
+    except OSError:  # restic says what is wrong
+        return True
+
+
+async def _upload(
+    context: JobContext,
+    source: BackupSource,
+    directory: str,
+    unix_s: float,
+    copy: str = "",
+    paused_s: float = 0.0,
+    size_bytes: int | None = None,
+) -> None:
+    """Store the copy of a directory, or the directory itself, and report the snapshot."""
+    if not size_bytes:
+        context.begin_step("measuring")
+        size_bytes = await asyncio.to_thread(measure_directory, copy or directory)
+    tags = (*source.tags, format_size_tag(size_bytes))
+    summary = await context.repository.back_up(
+        copy or directory,
+        tags=tags,
+        host=context.node_name,
+        unix_s=unix_s,
+        on_progress=context.begin_step("uploading"),
+        may_change=not copy,
+    )
+    snapshot = StoredSnapshot(summary.snapshot_id, unix_s, context.node_name, tags)
+    disk = await locate_disk(context.runtime, source.name, directory)
+    warning = describe_shrinkage(parse_tags(tags)) or await context.describe_shared_disk(disk)
+    saved = SavedSnapshot(source.name, snapshot, summary.added_bytes, paused_s, warning)
+    await context.send(BackupReport(saved=saved))
+
+
+@contextlib.asynccontextmanager
+async def _run_hooks_around(context: JobContext, job: VolumeBackupJob) -> AsyncIterator[None]:
+    """Run the `before` hooks, the block, and in any case the `after` hooks, which may undo them."""
+    try:
+        await _run_hooks(context, "before", job.before)
+        yield
+    except BaseException as error:
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        with contextlib.suppress(DrayError, TimeoutError):  # the first failure is the cause
+            async with asyncio.timeout(_CANCELLED_HOOKS_TIMEOUT_S if is_cancelled else None):
+                await _run_hooks(context, "after", job.after)
+        raise
+    await _run_hooks(context, "after", job.after)
+
+
+async def _run_hooks(context: JobContext, name: str, hooks: Sequence[BackupHook]) -> None:
+    for hook in hooks:
+        context.begin_step(f"running the {name} hook")
+        container_id = context.agent.container_ids.get(hook.task_id)
+        try:
+            if container_id is None:
+                raise NotFound("no container")
+            async with asyncio.timeout(hook.timeout_s):
+                failure = await execute_hook(context.runtime, container_id, hook.hook)
+        except NotFound:
+            failure = "could not run: its container is not running"
+        except TimeoutError:
+            failure = f"did not finish within {hook.timeout_s:g} s, and may still run"
+        if failure:
+            raise FailedPrecondition(f"the {name} hook {failure}")

@@ -1,0 +1,146 @@
+"""Carries restic's traffic to a repository on another node, through the leader.
+
+restic starts `bridge` in place of rclone, and the other node runs the real `rclone serve restic`.
+Nodes thus need no further port, and the storing node never learns the repository's password.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import shutil
+import socket
+import struct
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final
+
+from dray.cluster.backup_jobs import TunnelData
+from dray.convert import CHUNK_BYTES_MAX
+from dray.errors import FailedPrecondition
+from dray.node.features.volumes.backups import bridge
+from dray.node.runtime.core.output_tail import format_output_tail
+from dray.utils.priority import wrap_as_helper
+
+__all__ = ["TunnelEntrance", "serve_repository"]
+
+_ERROR_BYTES_MAX: Final = 300
+
+
+class TunnelEntrance:
+    """restic's side of the tunnel, for one job.
+
+    Attributes:
+        command: The program that restic runs to reach the repository.
+    """
+
+    def __init__(self, send: Callable[[TunnelData], Awaitable[None]]) -> None:
+        """Choose the socket's name; `listen` opens it."""
+        self._send = send
+        self._name = f"dray-backup-{secrets.token_hex(8)}"  # abstract: paths have a short limit
+        self._writers: dict[int, asyncio.StreamWriter] = {}
+        self._connection_count = 0
+        self.command = (sys.executable, "-I", "-S", bridge.__file__, self._name)
+
+    @contextlib.asynccontextmanager
+    async def listen(self) -> AsyncIterator[None]:
+        """Accept connections within the block."""
+        readers: set[asyncio.Task[None]] = set()
+
+        def accept(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            if _read_peer_uid(writer) != os.geteuid():  # an abstract socket has no permissions
+                writer.close()
+                return
+            self._connection_count += 1
+            self._writers[self._connection_count] = writer
+            readers.add(asyncio.create_task(self._forward(self._connection_count, reader)))
+
+        server = await asyncio.start_unix_server(accept, f"\0{self._name}")
+        try:
+            yield
+        finally:
+            server.close()
+            for writer in self._writers.values():
+                writer.transport.abort()
+            # They end by themselves: cancelling a write would end the relay before its result.
+            await asyncio.gather(*readers, return_exceptions=True)
+
+    async def receive(self, message: TunnelData) -> None:
+        """Pass on what the repository has sent."""
+        if (writer := self._writers.get(message.connection)) is None or writer.is_closing():
+            return
+        with contextlib.suppress(ConnectionError):  # `_forward` reports the close
+            writer.write(message.data)
+            await writer.drain()
+        if message.is_end:
+            writer.close()
+
+    async def _forward(self, connection: int, reader: asyncio.StreamReader) -> None:
+        with contextlib.suppress(ConnectionError):
+            while data := await reader.read(CHUNK_BYTES_MAX):
+                await self._send(TunnelData(connection, data))
+        self._writers.pop(connection).close()
+        await self._send(TunnelData(connection, is_end=True))
+
+
+def _read_peer_uid(writer: asyncio.StreamWriter) -> int:
+    layout = struct.Struct("iII")
+    connection = writer.get_extra_info("socket")
+    return int(
+        layout.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, layout.size))[1]
+    )
+
+
+@contextlib.asynccontextmanager
+async def serve_repository(
+    path: str,
+) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """Run rclone on a repository's directory within the block; give its output and input.
+
+    Raises:
+        FailedPrecondition: rclone is missing, or has failed.
+    """
+    assert path.startswith("/"), "anything else would be one of rclone's remotes"
+    program = shutil.which("rclone")
+    if program is None:
+        raise FailedPrecondition(
+            "rclone is not installed on the node that stores the backups",
+            hint="install it there: `apt install rclone`",
+        )
+    options = ("--stdio", "--config=/dev/null", "--cache-objects=false", "--log-level=ERROR")
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        *await asyncio.to_thread(wrap_as_helper, (program, "serve", "restic", *options, path)),
+        stdin=pipe,
+        stdout=pipe,
+        stderr=pipe,
+        env={"HOME": "/nonexistent"},
+        umask=0o077,
+        start_new_session=True,
+    )
+    assert process.stdin is not None
+    assert process.stdout is not None
+    assert process.stderr is not None
+    errors = asyncio.create_task(_read_tail(process.stderr))
+    try:
+        yield process.stdout, process.stdin
+    finally:
+        has_exited = process.stdout.at_eof()
+        if not has_exited:
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.stdout.read()
+        process.stdin.close()
+        await process.wait()
+        tail = await errors
+    if has_exited and process.returncode:
+        raise FailedPrecondition(f"rclone failed on the node that stores the backups: {tail}")
+
+
+async def _read_tail(stream: asyncio.StreamReader) -> str:
+    tail = b""
+    while data := await stream.read(CHUNK_BYTES_MAX):
+        tail = (tail + data)[-_ERROR_BYTES_MAX:]
+    return format_output_tail(tail)

@@ -1,0 +1,1 @@
+"""The exchanges between nodes: probes, suspicion and anti-entropy."""

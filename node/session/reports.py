@@ -1,0 +1,297 @@
+"""Sends the node's status reports (tasks, usage, faults, volumes, probe results) to the leader.
+
+Each kind of report has its own loop. A new stream starts with complete reports (`is_complete`),
+followed by deltas. Each loop remembers what it has sent on this stream, so restarting the loops
+resends everything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from dataclasses import replace
+from typing import Final, Protocol
+
+from dray.clock import Clock, sleep_in_step
+from dray.cluster.node_messages import (
+    AttemptReports,
+    EncryptionReport,
+    EvidenceReport,
+    FaultReport,
+    NodeVolume,
+    OrphanReport,
+    PullProgress,
+    RequestReport,
+    Up,
+    UsageReport,
+    VolumeReport,
+)
+from dray.errors import DeadlineExceeded, Unavailable
+from dray.model import AttemptReport, NodeCapacity, NodeUsage, RouteRequests, TaskUsage
+from dray.names import TaskId
+from dray.node.agent.agent import Agent
+from dray.node.interfaces import Discovery
+from dray.node.runtime import interface as runtime_interface
+from dray.node.runtime.core.volumes import (
+    LABEL_VOLUME_CLUSTER,
+    LABEL_VOLUME_KEY,
+    LABEL_VOLUME_PROJECT,
+    read_last_used_unix_s,
+)
+from dray.node.runtime.interface import Runtime, Volume
+from dray.node.session.volume_contents import AnonymousVolumeInspector
+from dray.node.system.faults import FaultRegistry
+from dray.views import Orphan
+
+__all__ = ["SendToLeader", "StatusReporter", "UsageSource", "to_pull_progress_message"]
+
+ATTEMPT_REPORT_DEBOUNCE_S: Final = (
+    0.02  # after a message; changes within this time are the next one
+)
+PROBE_REPORT_DEBOUNCE_S: Final = 0.02
+USAGE_REPORT_INTERVAL_S: Final = 5.0
+REQUEST_REPORT_INTERVAL_S: Final = 2.0
+PULL_REPORT_INTERVAL_S: Final = 1.0
+VOLUME_REPORT_INTERVAL_S: Final = 60.0
+# Below the write lease, so that the loss which a failover states covers files that were not seen.
+EMPTY_VOLUME_POLL_INTERVAL_S: Final = 2.0
+ENCRYPTION_REPORT_INTERVAL_S: Final = 1.0
+
+SendToLeader = Callable[[Up], Awaitable[None]]
+"""Sends one message to the leader."""
+
+
+class UsageSource(Protocol):
+    """Provides the latest measurements of the host and its tasks."""
+
+    def capacity(self) -> NodeCapacity:
+        """Return the host's capacity for tasks, as last measured."""
+        ...
+
+    def node_usage(self) -> NodeUsage:
+        """Return the host's usage, as last measured."""
+        ...
+
+    def task_usages(self) -> tuple[TaskUsage, ...]:
+        """Return the usage of each task, as last measured."""
+        ...
+
+
+class StatusReporter:
+    """Runs the report loops of one stream."""
+
+    def __init__(
+        self,
+        agent: Agent,
+        discovery: Discovery,
+        runtime: Runtime,
+        monitor: UsageSource,
+        faults: FaultRegistry,
+        clock: Clock,
+        requests: Callable[[], Sequence[RouteRequests]] = tuple,
+        build_encryption_report: Callable[[], Awaitable[EncryptionReport | None]] | None = None,
+        other_loops: Sequence[Callable[[SendToLeader], Coroutine[None, None, None]]] = (),
+    ) -> None:
+        """Report on these components; `requests` returns the ingress proxy's counters."""
+        self._agent = agent
+        self._discovery = discovery
+        self._runtime = runtime
+        self._monitor = monitor
+        self._faults = faults
+        self._clock = clock
+        self._get_request_counts = requests
+        self._build_encryption_report = build_encryption_report
+        self._other_loops = other_loops
+
+    async def run(self, send: SendToLeader) -> None:
+        """Send everything, then what changes, until cancelled."""
+        async with asyncio.TaskGroup() as group:
+            for loop in (
+                self._report_attempts,
+                self._report_pull_progress,
+                self._report_orphans,
+                self._report_usage,
+                self._report_ingress_requests,
+                self._report_faults,
+                self._report_probe_results,
+                self._report_volumes,
+                self._agent.volume_keeping.send_reports,
+                self._report_encryption,
+                self._send_lease_requests,
+                *self._other_loops,
+            ):
+                group.create_task(loop(send), name=loop.__name__)
+
+    async def _report_attempts(self, send: SendToLeader) -> None:
+        tasks = self._agent.tasks
+        sent: dict[TaskId, AttemptReport] | None = None
+        number = -1
+        while True:
+            number = await tasks.reports_changed.wait(number)
+            current = {
+                task_id: report
+                for task_id, report in tasks.reports.items()
+                if task_id not in tasks.orphan_ids
+            }
+            before = sent or {}
+            changed = [r for task_id, r in current.items() if before.get(task_id) != r]
+            forgotten = sorted(before.keys() - current.keys())
+            if sent is None or changed or forgotten:
+                await send(self._build_attempt_reports(sent is None, changed, forgotten))
+            sent = current
+            await self._clock.sleep(ATTEMPT_REPORT_DEBOUNCE_S)
+
+    def _build_attempt_reports(
+        self,
+        is_complete: bool = False,
+        attempts: Sequence[AttemptReport] = (),
+        forgotten: Sequence[TaskId] = (),
+    ) -> AttemptReports:
+        pulls = tuple(
+            to_pull_progress_message(*pull) for pull in self._agent.pull_progress_by_image.items()
+        )
+        sent_unix_s = self._clock.unix_s()
+        return AttemptReports(is_complete, tuple(attempts), tuple(forgotten), pulls, sent_unix_s)
+
+    async def _report_pull_progress(self, send: SendToLeader) -> None:
+        had_pulls = False
+        while True:
+            await sleep_in_step(self._clock, PULL_REPORT_INTERVAL_S)
+            has_pulls = bool(self._agent.pull_progress_by_image)
+            if has_pulls or had_pulls:  # the end of the last one is reported as well
+                await send(self._build_attempt_reports())
+            had_pulls = has_pulls
+
+    async def _report_orphans(self, send: SendToLeader) -> None:
+        tasks = self._agent.tasks
+        sent: object = ()
+        number = -1
+        while True:
+            number = await tasks.reports_changed.wait(number)
+            orphans = tuple(
+                Orphan(task_id, tasks.states[task_id].slot, tasks.reports[task_id])
+                for task_id in sorted(tasks.orphan_ids)
+                if task_id in tasks.reports
+            )
+            if orphans != sent:
+                await send(OrphanReport(orphans))
+                sent = orphans
+
+    async def _report_usage(self, send: SendToLeader) -> None:
+        tasks_sent: dict[TaskId, TaskUsage] = {}
+        node_sent: NodeUsage | None = None
+        capacity_sent: NodeCapacity | None = None
+        for number in itertools.count():
+            tasks = {usage.task_id: usage for usage in self._monitor.task_usages()}
+            node, capacity = self._monitor.node_usage(), self._monitor.capacity()
+            # A task that is gone can only be reported by a complete list.
+            is_complete = number == 0 or not tasks_sent.keys() <= tasks.keys()
+            changed = [u for t, u in tasks.items() if is_complete or tasks_sent.get(t) != u]
+            message = UsageReport(
+                is_complete,
+                None if node == node_sent else node,
+                tuple(changed),
+                None if capacity == capacity_sent else capacity,
+            )
+            if message != UsageReport(False):
+                await send(message)
+            tasks_sent, node_sent, capacity_sent = tasks, node, capacity
+            await self._clock.sleep(USAGE_REPORT_INTERVAL_S)
+
+    async def _report_ingress_requests(self, send: SendToLeader) -> None:
+        sent: Sequence[RouteRequests] | None = None
+        while True:
+            current = self._get_request_counts()
+            known = set(map(id, sent or ()))  # a count that changes is another object
+            changed = tuple(counts for counts in current if id(counts) not in known)
+            if sent is None or changed:
+                await send(RequestReport(changed))
+            sent = current
+            await sleep_in_step(self._clock, REQUEST_REPORT_INTERVAL_S)
+
+    async def _report_faults(self, send: SendToLeader) -> None:
+        number = -1
+        while True:
+            number = await self._faults.changed.wait(number)
+            await send(FaultReport(tuple(self._faults.list_faults())))
+
+    async def _report_encryption(self, send: SendToLeader) -> None:
+        sent = None
+        while self._build_encryption_report is not None:
+            report = await self._build_encryption_report()
+            if report is not None and report != sent:
+                await send(report)
+            sent = report
+            await sleep_in_step(self._clock, ENCRYPTION_REPORT_INTERVAL_S)
+
+    async def _report_probe_results(self, send: SendToLeader) -> None:
+        number = -1
+        while True:
+            await send(EvidenceReport(True, tuple(self._discovery.evidence())))
+            await self._clock.sleep(PROBE_REPORT_DEBOUNCE_S)
+            number = await self._discovery.wait_evidence(number)
+
+    async def _send_lease_requests(self, send: SendToLeader) -> None:
+        singletons = self._agent.singletons
+        singletons.force_lease_request()
+        while True:
+            await send(await singletons.wait_for_next_request())
+
+    async def _report_volumes(self, send: SendToLeader) -> None:
+        sent: object = None
+        listed: tuple[NodeVolume, ...] | None = None
+        inspector = AnonymousVolumeInspector(self._runtime, self._agent.list_slot_tasks)
+        while True:
+            cluster_id = self._agent.cluster_id
+            assert cluster_id is not None
+            number = self._agent.volumes_changed.version  # first, or a change meanwhile is missed
+            try:
+                volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
+            except (Unavailable, DeadlineExceeded):
+                volumes = None
+            listed = listed if volumes is None else tuple(map(_to_node_volume, volumes))
+            if listed is not None:
+                dispensable = await inspector.list_dispensable(listed)
+                marked = (replace(v, is_dispensable=v.name in dispensable) for v in listed)
+                if (report := VolumeReport(True, tuple(marked))) != sent:
+                    await send(report)
+                    sent = report
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(VOLUME_REPORT_INTERVAL_S):
+                    await self._wait_for_volume_change(number, inspector)
+
+    async def _wait_for_volume_change(
+        self, number: int, inspector: AnonymousVolumeInspector
+    ) -> None:
+        while True:
+            try:
+                async with asyncio.timeout(
+                    EMPTY_VOLUME_POLL_INTERVAL_S if inspector.empty else None
+                ):
+                    await self._agent.volumes_changed.wait(number)
+            except TimeoutError:
+                if not await inspector.has_new_files():
+                    continue
+            return
+
+
+def to_pull_progress_message(
+    reference: str, progress: runtime_interface.PullProgress
+) -> PullProgress:
+    """Convert the progress of an image pull to the message for the leader."""
+    total_bytes = progress.bytes_total if progress.has_sizes else 0
+    return PullProgress(reference, progress.bytes_done, total_bytes)
+
+
+def _to_node_volume(volume: Volume) -> NodeVolume:
+    labels = dict(volume.labels)
+    return NodeVolume(
+        labels.get(LABEL_VOLUME_PROJECT, ""),
+        labels.get(LABEL_VOLUME_KEY, ""),
+        volume.name,
+        volume.driver,
+        volume.created_unix_s,
+        read_last_used_unix_s(volume),
+    )

@@ -1,0 +1,1 @@
+"""What all layers use: the daemon's files, faults, change signals and systemd."""

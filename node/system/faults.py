@@ -1,0 +1,77 @@
+"""Collects the faults that the node's components report, and tracks when each one started."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Final
+
+from dray.clock import Clock
+from dray.daemon.log import Logger
+from dray.model import Fault, FaultKind
+from dray.node.system.signals import ChangeSignal
+
+__all__ = ["FaultRegistry"]
+
+MESSAGE_CHARS_MAX: Final = 2_000  # of one fault
+
+
+class FaultRegistry:
+    """All faults of the node, by the component that reported them."""
+
+    def __init__(self, clock: Clock, log: Logger) -> None:
+        """Start without faults."""
+        self._clock = clock
+        self._log = log
+        self._faults_by_component: dict[str, dict[FaultKind, Fault]] = {}
+        self.changed = ChangeSignal()
+        self.late_at_s = math.inf
+        """The monotonic time after which the next check of the event loop will find it late."""
+
+    def has_stalled(self) -> bool:
+        """Return whether the daemon was late recently, even if no check has run since."""
+        return self._clock.monotonic_s() > self.late_at_s or any(
+            fault.kind is FaultKind.DAEMON_LATE for fault in self.list_faults()
+        )
+
+    def list_faults(self) -> tuple[Fault, ...]:
+        """Return all faults, at most one of each kind, sorted by kind. Any thread may call it."""
+        by_kind: dict[FaultKind, Fault] = {}
+        for faults in tuple(self._faults_by_component.values()):
+            for kind, fault in faults.items():
+                by_kind.setdefault(kind, fault)
+        return tuple(by_kind[kind] for kind in sorted(by_kind, key=lambda kind: kind.value))
+
+    def set_fault_messages(self, component: str, messages: dict[FaultKind, str]) -> None:
+        """Replace the faults of one component; new ones start now."""
+        before = self._faults_by_component.get(component, {})
+        unix_s = self._clock.unix_s()
+        after = {
+            kind: Fault(kind, before[kind].since_unix_s if kind in before else unix_s, message)
+            for kind, message in messages.items()
+        }
+        self._store_and_log_changes(component, before, after)
+
+    def replace_faults(self, component: str, faults: Iterable[Fault]) -> None:
+        """Replace the faults of one component with ones that already have a start time.
+
+        Several of one kind become one, with the messages of all and the earliest time.
+        """
+        after: dict[FaultKind, Fault] = {}
+        for fault in faults:
+            known = after.get(fault.kind, fault)
+            text = fault.message if known is fault else f"{known.message}; {fault.message}"
+            since_unix_s = min(known.since_unix_s, fault.since_unix_s)
+            after[fault.kind] = Fault(fault.kind, since_unix_s, text[:MESSAGE_CHARS_MAX])
+        self._store_and_log_changes(component, self._faults_by_component.get(component, {}), after)
+
+    def _store_and_log_changes(
+        self, component: str, before: dict[FaultKind, Fault], after: dict[FaultKind, Fault]
+    ) -> None:
+        for kind in after.keys() - before.keys():
+            self._log.warning("fault", reason=kind.name.lower(), error=after[kind].message)
+        for kind in before.keys() - after.keys():
+            self._log.info("fault cleared", reason=kind.name.lower())
+        self._faults_by_component[component] = after
+        if after != before:
+            self.changed.notify()

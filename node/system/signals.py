@@ -1,0 +1,32 @@
+"""Lets the daemon's loops wait for changes."""
+
+from __future__ import annotations
+
+import asyncio
+
+
+class ChangeSignal:
+    """A change counter that can be waited on."""
+
+    def __init__(self) -> None:
+        self.version = 0
+        self._waiters: set[asyncio.Future[None]] = set()
+
+    def notify(self) -> None:
+        """Increase the number and wake all waiters."""
+        self.version += 1
+        waiting, self._waiters = self._waiters, set()
+        for future in waiting:
+            if not future.done():
+                future.set_result(None)
+
+    async def wait(self, after: int) -> int:
+        """Return the number once it is above `after`."""
+        while self.version <= after:
+            future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+            self._waiters.add(future)
+            try:
+                await future
+            finally:
+                self._waiters.discard(future)
+        return self.version
