@@ -78,7 +78,7 @@ def _switch_node(version: str, timeout_s: float, context: Context) -> None:
     import asyncio
 
     from dray.cli.views.upgrades import format_log_tail
-    from dray.cluster.upgrades import DEFAULT_READY_TIMEOUT_S
+    from dray.cluster.upgrade_rules import DEFAULT_READY_TIMEOUT_S
     from dray.host.layout import HostLayout
     from dray.host.upgrade.job import switch_node
     from dray.host.upgrade.switch import StepFailed

@@ -14,7 +14,7 @@ from dray.cli.remote.bundles import Bundle, prepare_bundle
 from dray.cli.upgrading.old_nodes import list_old_nodes, upgrade_over_ssh
 from dray.cli.views.upgrades import describe_progress, format_log_tail
 from dray.client import Client, Write
-from dray.cluster.upgrades import format_names
+from dray.cluster.upgrade_rules import format_names
 from dray.errors import (
     DeadlineExceeded,
     DrayError,

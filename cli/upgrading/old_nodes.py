@@ -16,7 +16,7 @@ from dray.cli.remote.hosts import Host, RemoteSetup, open_remote_setup, raise_pr
 from dray.cli.remote.known_nodes import KnownNodes
 from dray.client import Client
 from dray.cluster.mesh import is_mesh_address
-from dray.cluster.upgrades import (
+from dray.cluster.upgrade_rules import (
     DEFAULT_READY_TIMEOUT_S,
     UPGRADE_WIRE_MINOR,
     choose_batch,

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_timestamp
-from dray.cluster.upgrades import format_names
+from dray.cluster.upgrade_rules import format_names
 from dray.views import GetUpgradeResponse, NodeUpgradeState, Upgrade, UpgradePhase
 
 __all__ = [

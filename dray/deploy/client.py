@@ -106,7 +106,7 @@ def _make_blocking(
 class SyncComposeClient(SyncClient):
     """The blocking form of `ComposeClient`."""
 
-    client: ComposeClient
+    client: ComposeClient  # type: ignore[mutable-override]  # set only when it opens
     _client_type: type[Client] = ComposeClient
 
     up = _make_blocking(ComposeClient.up)

@@ -20,13 +20,8 @@ from pathlib import Path
 from typing import Final
 
 from dray.addresses import HostPort
-from dray.cluster.upgrades import (
-    LOG_TAIL_CHARS_MAX,
-    PROBLEM_CHARS_MAX,
-    UpgradeOrder,
-    UpgradeReport,
-    UpgradeStep,
-)
+from dray.cluster.upgrade_rules import LOG_TAIL_CHARS_MAX, PROBLEM_CHARS_MAX
+from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.convert.node_messages import from_bytes, to_bytes
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.utils.atomic_files import write_file

@@ -1,8 +1,7 @@
 """Dataclasses for the API's responses and stream messages, named as in the protobuf schema.
 
-They mirror the responses of `cluster.proto`, and the messages that it uses from `stream.proto` and
-`node.proto`, as `dray.model` mirrors specs and state. Only `dray.convert` needs the generated
-classes.
+They are generated from the responses of `cluster.proto` and the messages that those use, except
+specs and state, which are in `dray.model`. Only `dray.convert` needs protobuf's own classes.
 """
 
 import lazy_loader

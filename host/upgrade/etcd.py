@@ -12,7 +12,7 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.clock import Clock
 from dray.cluster.ports import STORE_PORT
-from dray.cluster.upgrades import parse_release
+from dray.cluster.upgrade_rules import parse_release
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.core.etcd_versions import to_minor_version
 from dray.host.layout import HostLayout

@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
-from dray.cluster.upgrades import DEFAULT_READY_TIMEOUT_S, UpgradeOrder
+from dray.cluster.upgrade_rules import DEFAULT_READY_TIMEOUT_S
+from dray.cluster.upgrades import UpgradeOrder
 from dray.errors import DrayError
 from dray.host.layout import HostLayout
 from dray.host.releases import activate_release

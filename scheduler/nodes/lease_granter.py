@@ -15,7 +15,7 @@ from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.cluster.node_messages import GrantClaim, GrantReply, GrantRequest
-from dray.cluster.upgrades import LEASE_EXTENSION_S
+from dray.cluster.upgrade_rules import LEASE_EXTENSION_S
 from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError, Unavailable
 from dray.names import NodeId

@@ -157,6 +157,7 @@ BREACHES: Final = {
     "extra": Breach("cli/extra.py", "import numpy\n", 0, "imports numpy"),
     "core folder": Breach("node/health/core/probe.py", "import socket\n", 0, "imports socket"),
     "generated": Breach("scheduler/store/etcdpb/etcd_pb2.py", "# by hand\n", 0, "Not what"),
+    "generated view": Breach("dray/views/tasks.py", "# by hand\n", 0, "Not what"),
     "long function": Breach(
         "cli/gate.py", f'def long() -> None:\n    """Go on."""\n{LONG}', 0, "long has 71 lines"
     ),

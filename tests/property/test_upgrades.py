@@ -8,7 +8,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cluster.upgrades import UpgradeStep, parse_release
+from dray.cluster.upgrade_rules import parse_release
+from dray.cluster.upgrades import UpgradeStep
 from dray.views import UpgradePhase
 from tests.unit.scheduler.features.upgrades.model import NEW, Model
 

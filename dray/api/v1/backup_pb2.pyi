@@ -23,7 +23,12 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class BackupTargetSpec(_message.Message):
-    """Where backups are stored, and when the cluster's own state is saved there."""
+    """python module: dray.views.backups
+    Defines API messages for backup targets, and for backups, restores and copies of volumes.
+
+    Where backups are stored, and when the cluster's own state is saved there.
+    python: required=url
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -35,7 +40,9 @@ class BackupTargetSpec(_message.Message):
     cluster_schedule: _builtins.str
     """When the cluster's state is saved, as a job's schedule in UTC; empty: never."""
     cluster_keep: _builtins.int
-    """How many backups of the cluster's state are kept, 1 to 1,000."""
+    """How many backups of the cluster's state are kept, 1 to 1,000.
+    python: default=14
+    """
     def __init__(
         self,
         *,
@@ -55,8 +62,9 @@ Global___BackupTargetSpec: _TypeAlias = BackupTargetSpec  # noqa: Y015
 
 @_typing.final
 class BackupCredentials(_message.Message):
-    """The secrets of a backup target. They are encrypted at rest, never returned, and have at most 64
-    KiB together.
+    """The secrets of a backup target.
+
+    They are encrypted at rest, never returned, and have at most 64 KiB together.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -69,19 +77,31 @@ class BackupCredentials(_message.Message):
     SSH_KEY_FIELD_NUMBER: _builtins.int
     KNOWN_HOSTS_FIELD_NUMBER: _builtins.int
     passphrase: _builtins.str
-    """Opens the repository."""
+    """Opens the repository.
+    python: no_repr
+    """
     s3_access_key: _builtins.str
-    """The id of an S3 access key."""
+    """The id of an S3 access key.
+    python: no_repr
+    """
     s3_secret_key: _builtins.str
-    """Its secret."""
+    """Its secret.
+    python: no_repr
+    """
     s3_region: _builtins.str
     """The bucket's region; empty: it is detected."""
     ca_certificates: _builtins.str
-    """CAs of the S3 server, PEM; empty: the system's."""
+    """CAs of the S3 server, PEM; empty: the system's.
+    python: no_repr
+    """
     ssh_key: _builtins.str
-    """A private key without a passphrase, for SFTP."""
+    """A private key without a passphrase, for SFTP.
+    python: no_repr
+    """
     known_hosts: _builtins.str
-    """The SFTP server's host keys, in OpenSSH's format."""
+    """The SFTP server's host keys, in OpenSSH's format.
+    python: no_repr
+    """
     def __init__(
         self,
         *,
@@ -167,7 +187,9 @@ Global___TransferProgress: _TypeAlias = TransferProgress  # noqa: Y015
 
 @_typing.final
 class BackupTarget(_message.Message):
-    """A place for backups, and its status."""
+    """A place for backups, and its status.
+    python: required=name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -188,7 +210,9 @@ class BackupTarget(_message.Message):
 
     @_builtins.property
     def cluster_backups(self) -> Global___RunHistory:
-        """The backups of the cluster's state."""
+        """The backups of the cluster's state.
+        python: default=empty
+        """
 
     def __init__(
         self,
@@ -209,7 +233,9 @@ Global___BackupTarget: _TypeAlias = BackupTarget  # noqa: Y015
 
 @_typing.final
 class ProtectedVolume(_message.Message):
-    """A volume or bind mount that has a backup policy, and its status."""
+    """A volume or bind mount that has a backup policy, and its status.
+    python: required=project,volume
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -242,11 +268,15 @@ class ProtectedVolume(_message.Message):
     """Its newest backup is empty or much smaller than the earlier ones; `warning` has the sizes."""
     @_builtins.property
     def backups(self) -> Global___RunHistory:
-        """Its backups."""
+        """Its backups.
+        python: default=empty
+        """
 
     @_builtins.property
     def verifications(self) -> Global___RunHistory:
-        """The verifications of its backups."""
+        """The verifications of its backups.
+        python: default=empty
+        """
 
     @_builtins.property
     def running(self) -> Global___TransferProgress:
@@ -277,7 +307,9 @@ Global___ProtectedVolume: _TypeAlias = ProtectedVolume  # noqa: Y015
 
 @_typing.final
 class Backup(_message.Message):
-    """One backup of a volume or of the cluster's state."""
+    """One backup of a volume or of the cluster's state.
+    python: required=backup_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -306,11 +338,11 @@ class Backup(_message.Message):
     is_before_restore: _builtins.bool
     """It has the data that a restore replaced, and is selected only by its id."""
     is_of_other_cluster: _builtins.bool
-    """Another cluster made it."""
+    """Another cluster made it, or a restored copy of this one."""
     is_suspect: _builtins.bool
     """It is empty or much smaller than the backups before it."""
     warning: _builtins.str
-    """If it was selected by time: which newer backups were skipped, and why; empty: none."""
+    """If it was selected by time: which newer backups were skipped, and why."""
     def __init__(
         self,
         *,
@@ -337,7 +369,9 @@ Global___Backup: _TypeAlias = Backup  # noqa: Y015
 
 @_typing.final
 class SavedBackup(_message.Message):
-    """A backup that was just made."""
+    """A backup that was just made.
+    python: required=backup
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -405,13 +439,19 @@ Global___BackupSelection: _TypeAlias = BackupSelection  # noqa: Y015
 
 @_typing.final
 class RepositorySetup(_message.Message):
-    """Creates a repository, or checks the passphrase of an existing one."""
+    """python module: dray.cluster.backup_jobs
+    Defines the backup jobs that the leader gives to nodes, and the reports of nodes.
+
+    Creates a repository, or checks the passphrase of an existing one.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     NODE_PASSWORD_FIELD_NUMBER: _builtins.int
     node_password: _builtins.str
-    """The password of nodes, which is added as a second key."""
+    """The password of nodes, which is added as a second key.
+    python: no_repr
+    """
     def __init__(
         self,
         *,
@@ -451,7 +491,9 @@ Global___SnapshotQuery: _TypeAlias = SnapshotQuery  # noqa: Y015
 
 @_typing.final
 class StoredSnapshot(_message.Message):
-    """A snapshot in a repository."""
+    """A snapshot in a repository.
+    python: required=snapshot_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -487,7 +529,9 @@ Global___StoredSnapshot: _TypeAlias = StoredSnapshot  # noqa: Y015
 
 @_typing.final
 class BackupSource(_message.Message):
-    """A volume or directory to back up."""
+    """A volume or directory to back up.
+    python: required=name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -515,7 +559,9 @@ Global___BackupSource: _TypeAlias = BackupSource  # noqa: Y015
 
 @_typing.final
 class BackupHook(_message.Message):
-    """A command that runs in a container before or after a backup."""
+    """A command that runs in a container before or after a backup.
+    python: required=task_id,hook,timeout_s
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -547,7 +593,9 @@ Global___BackupHook: _TypeAlias = BackupHook  # noqa: Y015
 
 @_typing.final
 class VolumeBackupJob(_message.Message):
-    """Backs up volumes and directories, as they are at one moment."""
+    """Backs up volumes and directories, as they are at one moment.
+    python: required=project
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -605,7 +653,9 @@ Global___VolumeBackupJob: _TypeAlias = VolumeBackupJob  # noqa: Y015
 
 @_typing.final
 class FileBackupJob(_message.Message):
-    """Stores the archive that the leader sends on the relay."""
+    """Stores the archive that the leader sends on the relay.
+    python: required=name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -633,7 +683,9 @@ Global___FileBackupJob: _TypeAlias = FileBackupJob  # noqa: Y015
 
 @_typing.final
 class VolumeRestoreJob(_message.Message):
-    """Replaces a volume or directory by a snapshot, or creates it."""
+    """Replaces a volume or directory by a snapshot, or creates it.
+    python: required=volume,snapshot_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -661,7 +713,9 @@ Global___VolumeRestoreJob: _TypeAlias = VolumeRestoreJob  # noqa: Y015
 
 @_typing.final
 class VerifiedSource(_message.Message):
-    """A volume or directory of a service, and the snapshot that stands in for it."""
+    """A volume or directory of a service, and the snapshot that stands in for it.
+    python: required=name,snapshot_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -687,7 +741,9 @@ Global___VerifiedSource: _TypeAlias = VerifiedSource  # noqa: Y015
 
 @_typing.final
 class VerificationJob(_message.Message):
-    """Restores snapshots into temporary directories, and runs a health check on them."""
+    """Restores snapshots into temporary directories, and runs a health check on them.
+    python: required=task_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -743,7 +799,9 @@ Global___ExpiryJob: _TypeAlias = ExpiryJob  # noqa: Y015
 
 @_typing.final
 class BackupJob(_message.Message):
-    """One operation of a node on a restic repository. It has exactly one of the jobs."""
+    """One operation of a node on a restic repository. It has exactly one of the jobs.
+    python: required=url,credentials
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -821,7 +879,9 @@ Global___BackupJob: _TypeAlias = BackupJob  # noqa: Y015
 
 @_typing.final
 class SavedSnapshot(_message.Message):
-    """A snapshot that a job has made."""
+    """A snapshot that a job has made.
+    python: required=name,snapshot
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -901,7 +961,9 @@ Global___BackupReport: _TypeAlias = BackupReport  # noqa: Y015
 
 @_typing.final
 class RepositoryDirectory(_message.Message):
-    """Asks a node to serve a repository, as `rclone serve restic --stdio` does."""
+    """Asks a node to serve a repository, as `rclone serve restic --stdio` does.
+    python: required=path
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -923,7 +985,9 @@ Global___RepositoryDirectory: _TypeAlias = RepositoryDirectory  # noqa: Y015
 
 @_typing.final
 class TunnelData(_message.Message):
-    """Bytes between restic and the node that serves its repository."""
+    """Bytes between restic and the node that serves its repository.
+    python: required=connection
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -57,7 +57,7 @@ class _EngineAccessEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_EngineAc
     """Everything."""
 
 class EngineAccess(_EngineAccess, metaclass=_EngineAccessEnumTypeWrapper):
-    """A caller's access to the Docker Engine behind a Docker API socket."""
+    """A caller's access to the Docker Engine behind a Docker API socket, in ascending order."""
 
 ENGINE_ACCESS_UNSPECIFIED: EngineAccess.ValueType  # 0
 """The scheduler is older, and sets no limit."""
@@ -86,16 +86,20 @@ class _SlotStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SlotState.V
     SLOT_STATE_UNHEALTHY: _SlotState.ValueType  # 4
     """Its task runs and its check says unhealthy."""
     SLOT_STATE_FAILED: _SlotState.ValueType  # 5
-    """Its task failed and waits for its next attempt, or for good."""
+    """Its task failed and waits for its next attempt, or permanently."""
     SLOT_STATE_COMPLETED: _SlotState.ValueType  # 6
-    """A job's task that ended well."""
+    """A job's task that succeeded."""
     SLOT_STATE_STOPPING: _SlotState.ValueType  # 7
     """Its task is being stopped and has no successor."""
     SLOT_STATE_UNKNOWN: _SlotState.ValueType  # 8
-    """It has a task, and nobody can say how it is."""
+    """It has a task whose state is unknown."""
 
 class SlotState(_SlotState, metaclass=_SlotStateEnumTypeWrapper):
-    """How a slot is, seen from what was asked for."""
+    """python module: dray.views.slots
+    Defines the summary state of a slot (one replica of a service) in API responses.
+
+    The state of a slot relative to its desired state.
+    """
 
 SLOT_STATE_UNSPECIFIED: SlotState.ValueType  # 0
 """Not known to this version."""
@@ -108,13 +112,13 @@ SLOT_STATE_RUNNING: SlotState.ValueType  # 3
 SLOT_STATE_UNHEALTHY: SlotState.ValueType  # 4
 """Its task runs and its check says unhealthy."""
 SLOT_STATE_FAILED: SlotState.ValueType  # 5
-"""Its task failed and waits for its next attempt, or for good."""
+"""Its task failed and waits for its next attempt, or permanently."""
 SLOT_STATE_COMPLETED: SlotState.ValueType  # 6
-"""A job's task that ended well."""
+"""A job's task that succeeded."""
 SLOT_STATE_STOPPING: SlotState.ValueType  # 7
 """Its task is being stopped and has no successor."""
 SLOT_STATE_UNKNOWN: SlotState.ValueType  # 8
-"""It has a task, and nobody can say how it is."""
+"""It has a task whose state is unknown."""
 Global___SlotState: _TypeAlias = SlotState  # noqa: Y015
 
 class _ChangeKind:
@@ -139,7 +143,10 @@ class _ChangeKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ChangeKind
     """It is not in the file any more and stays."""
 
 class ChangeKind(_ChangeKind, metaclass=_ChangeKindEnumTypeWrapper):
-    """What happened to a service or part of a project."""
+    """python module: dray.views.projects
+
+    What happened to a service or part of a project.
+    """
 
 CHANGE_KIND_UNSPECIFIED: ChangeKind.ValueType  # 0
 """Not known to this version."""
@@ -205,7 +212,7 @@ class _RolloutStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RolloutS
     """The old revision is back."""
 
 class RolloutState(_RolloutState, metaclass=_RolloutStateEnumTypeWrapper):
-    """How far a rollout is."""
+    """The state of a rolling update."""
 
 ROLLOUT_STATE_UNSPECIFIED: RolloutState.ValueType  # 0
 """Not known to this version."""
@@ -249,7 +256,11 @@ class _SyncStateEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_SyncState.V
     """A user has paused it."""
 
 class SyncState(_SyncState, metaclass=_SyncStateEnumTypeWrapper):
-    """The state of a sync."""
+    """python module: dray.views.syncs
+    Defines the API's messages about syncs, which deploy projects from git branches.
+
+    The state of a sync.
+    """
 
 SYNC_STATE_UNSPECIFIED: SyncState.ValueType  # 0
 """Never sent."""
@@ -282,17 +293,17 @@ class _RebalanceGoalEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Rebalan
     REBALANCE_GOAL_UNSPECIFIED: _RebalanceGoal.ValueType  # 0
     """Refused."""
     REBALANCE_GOAL_EVEN: _RebalanceGoal.ValueType  # 1
-    """Even out the nodes."""
+    """Balance the load across nodes."""
     REBALANCE_GOAL_COMPACT: _RebalanceGoal.ValueType  # 2
     """Empty as many nodes as possible."""
 
 class RebalanceGoal(_RebalanceGoal, metaclass=_RebalanceGoalEnumTypeWrapper):
-    """What a plan of moves aims at."""
+    """The goal of rebalancing."""
 
 REBALANCE_GOAL_UNSPECIFIED: RebalanceGoal.ValueType  # 0
 """Refused."""
 REBALANCE_GOAL_EVEN: RebalanceGoal.ValueType  # 1
-"""Even out the nodes."""
+"""Balance the load across nodes."""
 REBALANCE_GOAL_COMPACT: RebalanceGoal.ValueType  # 2
 """Empty as many nodes as possible."""
 Global___RebalanceGoal: _TypeAlias = RebalanceGoal  # noqa: Y015
@@ -342,19 +353,23 @@ class _OidcProviderEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_OidcProv
     OIDC_PROVIDER_UNSPECIFIED: _OidcProvider.ValueType  # 0
     """Refused."""
     OIDC_PROVIDER_GITHUB: _OidcProvider.ValueType  # 1
-    """GitHub Actions."""
+    """GitHub Actions, also on GitHub Enterprise Server."""
     OIDC_PROVIDER_GITLAB: _OidcProvider.ValueType  # 2
-    """GitLab CI."""
+    """GitLab CI, also self-managed."""
 
 class OidcProvider(_OidcProvider, metaclass=_OidcProviderEnumTypeWrapper):
-    """The CI system that issues an OIDC token."""
+    """python module: dray.views.deploy_keys
+    Defines deploy keys, with which CI jobs and other programs log in, and their OIDC rules.
+
+    The CI system that issues an OIDC token, which determines the names of its claims.
+    """
 
 OIDC_PROVIDER_UNSPECIFIED: OidcProvider.ValueType  # 0
 """Refused."""
 OIDC_PROVIDER_GITHUB: OidcProvider.ValueType  # 1
-"""GitHub Actions."""
+"""GitHub Actions, also on GitHub Enterprise Server."""
 OIDC_PROVIDER_GITLAB: OidcProvider.ValueType  # 2
-"""GitLab CI."""
+"""GitLab CI, also self-managed."""
 Global___OidcProvider: _TypeAlias = OidcProvider  # noqa: Y015
 
 class _TokenKind:
@@ -366,23 +381,27 @@ class _TokenKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_TokenKind.V
     TOKEN_KIND_UNSPECIFIED: _TokenKind.ValueType  # 0
     """Refused."""
     TOKEN_KIND_WORKER: _TokenKind.ValueType  # 1
-    """A machine that runs containers."""
+    """A node that runs containers."""
     TOKEN_KIND_MANAGER: _TokenKind.ValueType  # 2
-    """A machine that also runs a scheduler and a member of the store."""
+    """A node that also runs a scheduler and an etcd member."""
     TOKEN_KIND_USER: _TokenKind.ValueType  # 3
-    """A person."""
+    """A user."""
 
 class TokenKind(_TokenKind, metaclass=_TokenKindEnumTypeWrapper):
-    """Who may join with a token."""
+    """python module: dray.views.access
+    Defines API responses about access control: tokens, users, CAs and secret encryption keys.
+
+    Who may join with a token.
+    """
 
 TOKEN_KIND_UNSPECIFIED: TokenKind.ValueType  # 0
 """Refused."""
 TOKEN_KIND_WORKER: TokenKind.ValueType  # 1
-"""A machine that runs containers."""
+"""A node that runs containers."""
 TOKEN_KIND_MANAGER: TokenKind.ValueType  # 2
-"""A machine that also runs a scheduler and a member of the store."""
+"""A node that also runs a scheduler and an etcd member."""
 TOKEN_KIND_USER: TokenKind.ValueType  # 3
-"""A person."""
+"""A user."""
 Global___TokenKind: _TypeAlias = TokenKind  # noqa: Y015
 
 class _Role:
@@ -396,11 +415,11 @@ class _RoleEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Role.ValueType],
     ROLE_ADMIN: _Role.ValueType  # 1
     """Everything."""
     ROLE_OPERATOR: _Role.ValueType  # 2
-    """Nodes and the cluster, and to look at projects; neither secrets nor containers' insides."""
+    """Manages nodes and the cluster, and reads projects; no secrets, no access to containers."""
     ROLE_DEPLOYER: _Role.ValueType  # 3
-    """Everything with the projects whose names match."""
+    """Full access to the projects whose names match."""
     ROLE_VIEWER: _Role.ValueType  # 4
-    """To look at the cluster and at projects; neither secrets nor containers' insides."""
+    """Reads the cluster and projects; no secrets, no access to containers."""
     ROLE_TENANT: _Role.ValueType  # 5
     """Sees and changes only the projects whose names match, which cannot reach their nodes."""
 
@@ -412,11 +431,11 @@ ROLE_UNSPECIFIED: Role.ValueType  # 0
 ROLE_ADMIN: Role.ValueType  # 1
 """Everything."""
 ROLE_OPERATOR: Role.ValueType  # 2
-"""Nodes and the cluster, and to look at projects; neither secrets nor containers' insides."""
+"""Manages nodes and the cluster, and reads projects; no secrets, no access to containers."""
 ROLE_DEPLOYER: Role.ValueType  # 3
-"""Everything with the projects whose names match."""
+"""Full access to the projects whose names match."""
 ROLE_VIEWER: Role.ValueType  # 4
-"""To look at the cluster and at projects; neither secrets nor containers' insides."""
+"""Reads the cluster and projects; no secrets, no access to containers."""
 ROLE_TENANT: Role.ValueType  # 5
 """Sees and changes only the projects whose names match, which cannot reach their nodes."""
 Global___Role: _TypeAlias = Role  # noqa: Y015
@@ -507,7 +526,11 @@ Global___NodeUpgradeState: _TypeAlias = NodeUpgradeState  # noqa: Y015
 
 @_typing.final
 class GetClusterInfoRequest(_message.Message):
-    """Asks which cluster this is."""
+    """python module: dray.views.status
+    Defines API responses about cluster status: the leader, schedulers, etcd and node counts.
+
+    Asks which cluster this is.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -531,7 +554,7 @@ Global___GetClusterInfoRequest: _TypeAlias = GetClusterInfoRequest  # noqa: Y015
 
 @_typing.final
 class GetClusterInfoResponse(_message.Message):
-    """Which cluster this is."""
+    """The cluster's record, the responding scheduler's version, and facts about the caller."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -551,7 +574,7 @@ class GetClusterInfoResponse(_message.Message):
     """The IP address that the call came from; empty: unknown."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def cluster(self) -> _state_pb2.ClusterRecord:
@@ -601,7 +624,7 @@ Global___GetStatusRequest: _TypeAlias = GetStatusRequest  # noqa: Y015
 
 @_typing.final
 class GetStatusResponse(_message.Message):
-    """How the cluster is."""
+    """The status of the cluster."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -617,18 +640,18 @@ class GetStatusResponse(_message.Message):
     CERTIFICATE_WARNINGS_FIELD_NUMBER: _builtins.int
     UPGRADE_FIELD_NUMBER: _builtins.int
     orphans: _builtins.int
-    """Orphans on all nodes, see RemoveOrphans."""
+    """Containers on all nodes that belong to no assignment."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def leader(self) -> Global___LeaderStatus:
-        """The leader. Absent: there is none."""
+        """Absent: there is none."""
 
     @_builtins.property
     def schedulers(self) -> _containers.RepeatedCompositeFieldContainer[Global___SchedulerStatus]:
-        """Schedulers that the leader or the store knows, at most 16."""
+        """Those that the leader or the store knows, at most 16."""
 
     @_builtins.property
     def etcd(self) -> _containers.RepeatedCompositeFieldContainer[Global___EtcdStatus]:
@@ -636,7 +659,7 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ConditionCount]:
-        """Number of nodes in each condition that occurs. Without a leader all are UNKNOWN."""
+        """Number of nodes in each condition that occurs; all UNKNOWN without a leader."""
 
     @_builtins.property
     def slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotStateCount]:
@@ -644,12 +667,12 @@ class GetStatusResponse(_message.Message):
 
     @_builtins.property
     def last_round(self) -> Global___RoundStatus:
-        """The leader's last round. Absent: none was made yet, or there is no leader."""
+        """The leader's; absent: none was made yet, or there is no leader."""
 
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Projects, nodes and stored records that are set aside because the leader can make nothing of
-        them: one sentence each, at most 100. Everything else goes on.
+        """Projects, nodes and stored records that the leader skips because it cannot process them, one
+        sentence each; at most 100. Everything else continues.
         """
 
     @_builtins.property
@@ -687,7 +710,9 @@ Global___GetStatusResponse: _TypeAlias = GetStatusResponse  # noqa: Y015
 
 @_typing.final
 class LeaderStatus(_message.Message):
-    """Who leads."""
+    """The current leader.
+    python: required=scheduler_id,epoch
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -697,7 +722,7 @@ class LeaderStatus(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
     scheduler_id: _builtins.bytes
-    """Scheduler id."""
+    """Its id."""
     node_id: _builtins.bytes
     """Node id of its host; empty: not a node."""
     since_unix_s: _builtins.float
@@ -708,7 +733,7 @@ class LeaderStatus(_message.Message):
 
     @_builtins.property
     def address(self) -> _types_pb2.Address:
-        """Where nodes and users reach it."""
+        """Where nodes and users reach it; absent: it did not say."""
 
     def __init__(
         self,
@@ -729,7 +754,9 @@ Global___LeaderStatus: _TypeAlias = LeaderStatus  # noqa: Y015
 
 @_typing.final
 class SchedulerStatus(_message.Message):
-    """One scheduler."""
+    """One scheduler: its id, where it is reached, its version, whether it leads.
+    python: required=scheduler_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -765,7 +792,9 @@ Global___SchedulerStatus: _TypeAlias = SchedulerStatus  # noqa: Y015
 
 @_typing.final
 class EtcdStatus(_message.Message):
-    """One server of etcd."""
+    """One server of etcd.
+    python: required=endpoint
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -817,7 +846,9 @@ Global___EtcdStatus: _TypeAlias = EtcdStatus  # noqa: Y015
 
 @_typing.final
 class ConditionCount(_message.Message):
-    """How many nodes are in a condition."""
+    """How many nodes are in a condition.
+    python: required=condition
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -843,7 +874,9 @@ Global___ConditionCount: _TypeAlias = ConditionCount  # noqa: Y015
 
 @_typing.final
 class SlotStateCount(_message.Message):
-    """How many slots are in a state."""
+    """How many slots are in a state.
+    python: required=state
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -877,7 +910,10 @@ Global___SlotStateCount: _TypeAlias = SlotStateCount  # noqa: Y015
 
 @_typing.final
 class RoundStatus(_message.Message):
-    """One round of the leader."""
+    """python module: dray.views.status
+
+    One scheduling round of the leader.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -900,11 +936,11 @@ class RoundStatus(_message.Message):
     moved: _builtins.int
     """Slots moved."""
     unplaced: _builtins.int
-    """Slots without room."""
+    """Slots that fit on no node."""
     conflicts: _builtins.int
     """Conflicts at the commit: other writers were first, and it was planned again."""
     reason: _builtins.str
-    """What woke it."""
+    """What triggered it."""
     def __init__(
         self,
         *,
@@ -975,7 +1011,7 @@ Global___SetNetworkEncryptionRequest: _TypeAlias = SetNetworkEncryptionRequest  
 
 @_typing.final
 class SetNetworkEncryptionResponse(_message.Message):
-    """The change has begun, or none was needed."""
+    """The state of the network's encryption when the change has begun, or none was needed."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -983,7 +1019,7 @@ class SetNetworkEncryptionResponse(_message.Message):
     ENCRYPTION_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def encryption(self) -> _state_pb2.NetworkEncryption:
@@ -1035,7 +1071,7 @@ Global___RotateGossipKeyRequest: _TypeAlias = RotateGossipKeyRequest  # noqa: Y0
 
 @_typing.final
 class RotateGossipKeyResponse(_message.Message):
-    """The keys afterwards."""
+    """The keys of gossip afterwards: the new one's number, and all that nodes accept."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1046,7 +1082,7 @@ class RotateGossipKeyResponse(_message.Message):
     """Number of the new key."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def key_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -1069,7 +1105,11 @@ Global___RotateGossipKeyResponse: _TypeAlias = RotateGossipKeyResponse  # noqa: 
 
 @_typing.final
 class ApplyProjectRequest(_message.Message):
-    """Asks for a project to be as given."""
+    """python module: dray.views.projects
+    Defines API responses about projects, services, rollouts and deployment plans.
+
+    Asks for a project to be as given.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1171,7 +1211,9 @@ Global___ApplyProjectRequest: _TypeAlias = ApplyProjectRequest  # noqa: Y015
 
 @_typing.final
 class RegistryCredential(_message.Message):
-    """How nodes log in to a registry."""
+    """How nodes log in to a registry.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1199,7 +1241,7 @@ Global___RegistryCredential: _TypeAlias = RegistryCredential  # noqa: Y015
 
 @_typing.final
 class ApplyProjectResponse(_message.Message):
-    """What was done, or would be."""
+    """The changes that a deployment made, or would make."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1215,7 +1257,7 @@ class ApplyProjectResponse(_message.Message):
     """The same `request_id` had been carried out before: this is its result."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
@@ -1227,7 +1269,7 @@ class ApplyProjectResponse(_message.Message):
 
     @_builtins.property
     def unplaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___PendingExplanation]:
-        """With `dry_run`: slots for which there is no room."""
+        """With `dry_run`: slots that fit on no node."""
 
     def __init__(
         self,
@@ -1249,7 +1291,10 @@ Global___ApplyProjectResponse: _TypeAlias = ApplyProjectResponse  # noqa: Y015
 
 @_typing.final
 class ApplyComposeRequest(_message.Message):
-    """Compose files to deploy. The scheduler uses no other file or variable, and runs no command. Each
+    """python module: dray.views.compose
+    Defines the files and the response of `ApplyCompose`.
+
+    Compose files to deploy. The scheduler uses no other file or variable, and runs no command. Each
     list has at most 2,000 items. A field that the scheduler does not know is refused.
     """
 
@@ -1345,7 +1390,11 @@ Global___ApplyComposeRequest: _TypeAlias = ApplyComposeRequest  # noqa: Y015
 
 @_typing.final
 class ProjectFile(_message.Message):
-    """A file of a project. Mode and owner matter only if it is bind-mounted."""
+    """A Compose file, or a file that one refers to.
+
+    Mode and owner matter only for a bind-mounted file. If they are absent, it keeps those of its
+    deployed copy; a new copy is then world-readable and belongs to root.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1357,7 +1406,9 @@ class ProjectFile(_message.Message):
     path: _builtins.str
     """Relative, with "/" between directories and without ".."; at most 1,024 characters."""
     content: _builtins.bytes
-    """Its bytes."""
+    """Its bytes.
+    python: no_repr
+    """
     mode: _builtins.int
     """Permission bits. A file that is not world-readable is stored as a secret. Absent: those of the
     deployed copy, or 0444.
@@ -1486,6 +1537,7 @@ Global___ApplyLargeProjectRequest: _TypeAlias = ApplyLargeProjectRequest  # noqa
 class ApplyLargeProjectResponse(_message.Message):
     """One part of what was done. The lists of all parts together are those of the reply; what is no
     list is in the first one.
+    python: skip
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1510,7 +1562,9 @@ Global___ApplyLargeProjectResponse: _TypeAlias = ApplyLargeProjectResponse  # no
 
 @_typing.final
 class ServiceChange(_message.Message):
-    """What an apply did to one service."""
+    """The change that a write made to one service.
+    python: required=service,kind
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1520,7 +1574,7 @@ class ServiceChange(_message.Message):
     OLD_REVISION_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
     service: _builtins.str
-    """Name of the service."""
+    """Its name."""
     kind: Global___ChangeKind.ValueType
     """What happened."""
     revision: _builtins.int
@@ -1550,7 +1604,9 @@ Global___ServiceChange: _TypeAlias = ServiceChange  # noqa: Y015
 
 @_typing.final
 class SpecChange(_message.Message):
-    """One difference between two specs."""
+    """One difference between two specs.
+    python: required=path
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1586,7 +1642,9 @@ Global___SpecChange: _TypeAlias = SpecChange  # noqa: Y015
 
 @_typing.final
 class PlannedAction(_message.Message):
-    """One action of a plan."""
+    """One action of a plan: a slot, its old and new node names (empty: none), and the reason.
+    python: required=kind,slot
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1666,7 +1724,9 @@ Global___GetProjectRequest: _TypeAlias = GetProjectRequest  # noqa: Y015
 
 @_typing.final
 class SecretTime(_message.Message):
-    """When a project got the current content of one of its secrets."""
+    """When a project got the current content of the secret with this key.
+    python: required=key
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1692,7 +1752,7 @@ Global___SecretTime: _TypeAlias = SecretTime  # noqa: Y015
 
 @_typing.final
 class GetProjectResponse(_message.Message):
-    """One project."""
+    """One project's status and spec. Contents of secrets are empty; their times are on request."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1702,7 +1762,7 @@ class GetProjectResponse(_message.Message):
     SECRET_TIMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def project(self) -> Global___Project:
@@ -1768,6 +1828,7 @@ Global___GetLargeProjectRequest: _TypeAlias = GetLargeProjectRequest  # noqa: Y0
 class GetLargeProjectResponse(_message.Message):
     """One part of a project. The lists of all parts together are those of the reply; what is no list
     is in the first one.
+    python: skip
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1834,7 +1895,7 @@ class GetConfigResponse(_message.Message):
     """The bytes, with placeholders as they were written."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -1852,7 +1913,9 @@ Global___GetConfigResponse: _TypeAlias = GetConfigResponse  # noqa: Y015
 
 @_typing.final
 class Project(_message.Message):
-    """A project at a glance."""
+    """A project at a glance.
+    python: required=name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1868,7 +1931,7 @@ class Project(_message.Message):
     name: _builtins.str
     """Its name."""
     revision: _builtins.int
-    """Its revision: the store revision of its last change."""
+    """Store revision of its last change, for `if_revision`."""
     created_unix_s: _builtins.float
     """When it was first applied."""
     updated_unix_s: _builtins.float
@@ -1887,7 +1950,7 @@ class Project(_message.Message):
 
     @_builtins.property
     def source(self) -> _spec_pb2.ProjectSource:
-        """The files that it was last deployed from. Absent: unknown."""
+        """The files that it was last deployed from; absent: unknown."""
 
     def __init__(
         self,
@@ -1942,7 +2005,7 @@ Global___ListProjectsRequest: _TypeAlias = ListProjectsRequest  # noqa: Y015
 
 @_typing.final
 class ListProjectsResponse(_message.Message):
-    """Projects by name."""
+    """Projects by name; an empty token: this is the last page."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1953,7 +2016,7 @@ class ListProjectsResponse(_message.Message):
     """For the next page; empty: this is the last one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def projects(self) -> _containers.RepeatedCompositeFieldContainer[Global___Project]:
@@ -2014,7 +2077,7 @@ Global___RemoveProjectRequest: _TypeAlias = RemoveProjectRequest  # noqa: Y015
 
 @_typing.final
 class RemoveProjectResponse(_message.Message):
-    """What the removal does."""
+    """What the removal does: how many tasks are being stopped, which volumes are removed."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2028,7 +2091,7 @@ class RemoveProjectResponse(_message.Message):
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2098,7 +2161,7 @@ class GetServiceResponse(_message.Message):
     SERVICE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def service(self) -> Global___Service:
@@ -2120,7 +2183,9 @@ Global___GetServiceResponse: _TypeAlias = GetServiceResponse  # noqa: Y015
 
 @_typing.final
 class Service(_message.Message):
-    """A service: what was asked and how it is."""
+    """A service's desired state and status.
+    python: required=record
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2137,19 +2202,19 @@ class Service(_message.Message):
     desired: _builtins.int
     """Slots asked for; of a global service, nodes that fit."""
     is_converged: _builtins.bool
-    """It is as asked: every slot runs the newest revision and is healthy, or, where nothing checks
-    that, has run for the update's monitoring time, and no rollout is under way. A slot that has
-    completed counts when its restart policy leaves it at that; of a job, all must.
+    """Every slot runs the newest revision and is healthy, or, where nothing checks that, has run for
+    the update's monitoring time, and no rollout is in progress. A slot that has completed counts
+    when its restart policy leaves it at that; of a job, all must.
     """
     watched_until_unix_s: _builtins.float
-    """It is as asked but for the time that its tasks must have run: when that is over, by the
-    scheduler's clock, seconds since 1970. 0: something else is missing, or nothing.
+    """If only the monitoring period keeps it from being converged: when that ends, by the scheduler's
+    clock. Otherwise 0.
     """
     failed: _builtins.int
     """Slots that have failed and are not run again until the service is changed."""
     blocked_reason: _builtins.str
-    """Why it cannot converge until a user acts: another program holds its port, or a dependency has
-    ended for good. Empty: waiting may help.
+    """Why it cannot converge until a user acts: another program holds its port, its routes are
+    rejected, or a dependency has ended for good. Empty: waiting may help.
     """
     unpublished_nodes: _builtins.int
     """Ready nodes that refuse one of its ports in ingress mode, or have not confirmed them."""
@@ -2163,7 +2228,7 @@ class Service(_message.Message):
 
     @_builtins.property
     def rollout(self) -> Global___Rollout:
-        """The replacement of its tasks. Absent: there never was one."""
+        """The replacement of its tasks; absent: there never was one."""
 
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2193,7 +2258,9 @@ Global___Service: _TypeAlias = Service  # noqa: Y015
 
 @_typing.final
 class Rollout(_message.Message):
-    """The replacement of tasks of one revision by those of another."""
+    """The replacement of tasks of one revision by those of another.
+    python: required=state
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2213,7 +2280,7 @@ class Rollout(_message.Message):
     to_revision: _builtins.int
     """Revision that replaces it."""
     updated: _builtins.int
-    """Slots that have the new revision and are well."""
+    """Slots that run the new revision and are healthy."""
     total: _builtins.int
     """Slots in all."""
     failed: _builtins.int
@@ -2224,7 +2291,7 @@ class Rollout(_message.Message):
     """One sentence on how it stands, or why it stopped."""
     @_builtins.property
     def canary(self) -> Global___CanaryStatus:
-        """How it moves the traffic; absent: task by task."""
+        """How it moves the traffic; absent: task by task, or it is over."""
 
     def __init__(
         self,
@@ -2249,7 +2316,9 @@ Global___Rollout: _TypeAlias = Rollout  # noqa: Y015
 
 @_typing.final
 class CanaryStatus(_message.Message):
-    """How far a canary update is."""
+    """The progress of a canary update.
+    python: required=step,steps
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2267,13 +2336,13 @@ class CanaryStatus(_message.Message):
     steps: _builtins.int
     """Number of steps."""
     percent: _builtins.int
-    """Per cent of the traffic that the new revision gets now."""
+    """Percent of the traffic that the new revision gets now."""
     until_unix_s: _builtins.float
-    """When the next step is due; 0: when all its tasks are ready, or when somebody says so."""
+    """When the next step is due; 0: when all its tasks are ready, or on promotion."""
     is_held: _builtins.bool
-    """It waits for somebody to promote it."""
+    """It waits for a user to promote it."""
     old_requests: _builtins.int
-    """Requests that the cluster's proxies sent to the old revision lately."""
+    """Requests that the cluster's proxies sent to the old revision, lately."""
     old_errors: _builtins.int
     """Those of them that failed."""
     new_requests: _builtins.int
@@ -2348,7 +2417,7 @@ class ListServicesResponse(_message.Message):
     """For the next page; empty: this is the last one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___Service]:
@@ -2411,7 +2480,9 @@ Global___ScaleServicesRequest: _TypeAlias = ScaleServicesRequest  # noqa: Y015
 
 @_typing.final
 class ServiceScale(_message.Message):
-    """A number of replicas for a service."""
+    """A number of replicas for a service.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2437,7 +2508,7 @@ Global___ServiceScale: _TypeAlias = ServiceScale  # noqa: Y015
 
 @_typing.final
 class ScaleServicesResponse(_message.Message):
-    """What scaling did."""
+    """What scaling did: the project's revision afterwards, and one entry a service."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2452,7 +2523,7 @@ class ScaleServicesResponse(_message.Message):
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
@@ -2521,7 +2592,11 @@ Global___RestartServicesRequest: _TypeAlias = RestartServicesRequest  # noqa: Y0
 
 @_typing.final
 class RunServiceRequest(_message.Message):
-    """Asks for a run of a job, or of a service once more."""
+    """python module: dray.views.jobs
+    Defines API responses about jobs and their runs.
+
+    Asks for a run of a job, or of a service once more.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2565,7 +2640,7 @@ Global___RunServiceRequest: _TypeAlias = RunServiceRequest  # noqa: Y015
 
 @_typing.final
 class RunOptions(_message.Message):
-    """What a run does otherwise than its service. What is empty is the service's."""
+    """Overrides for one run of a service; empty fields keep the service's values."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2579,9 +2654,9 @@ class RunOptions(_message.Message):
     user: _builtins.str
     """User that runs it."""
     working_dir: _builtins.str
-    """Folder to run it in."""
+    """Directory to run it in."""
     without_dependencies: _builtins.bool
-    """Begin whatever the service depends on."""
+    """Start without waiting for the service's dependencies."""
     name: _builtins.str
     """A name of its own in DNS."""
     @_builtins.property
@@ -2617,7 +2692,7 @@ Global___RunOptions: _TypeAlias = RunOptions  # noqa: Y015
 
 @_typing.final
 class RunServiceResponse(_message.Message):
-    """The run that was made."""
+    """The run that was created: the name of its temporary service, and its number."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2633,7 +2708,7 @@ class RunServiceResponse(_message.Message):
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -2691,7 +2766,7 @@ Global___StopRunRequest: _TypeAlias = StopRunRequest  # noqa: Y015
 
 @_typing.final
 class StopRunResponse(_message.Message):
-    """What became of that."""
+    """The run is being stopped."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2701,7 +2776,7 @@ class StopRunResponse(_message.Message):
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -2770,7 +2845,7 @@ class ListJobsResponse(_message.Message):
     """For the next page; empty: this is the last one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def jobs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Job]:
@@ -2793,7 +2868,9 @@ Global___ListJobsResponse: _TypeAlias = ListJobsResponse  # noqa: Y015
 
 @_typing.final
 class Job(_message.Message):
-    """A job, and its runs."""
+    """A job, and its runs.
+    python: required=project,service
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2811,15 +2888,15 @@ class Job(_message.Message):
     service: _builtins.str
     """Its name."""
     schedule: _builtins.str
-    """When it runs, as in `ServiceExtensions`; empty: once when it is applied."""
+    """When it runs, as `ServiceExtensions` has it; empty: once when it is applied."""
     timezone: _builtins.str
     """Where the schedule is read; empty: UTC."""
     next_unix_s: _builtins.float
-    """Its next tick; 0: none is due."""
+    """Its next scheduled time; 0: none."""
     waits_unix_s: _builtins.float
-    """A tick that waits for the end of the run before it; 0: none does."""
+    """The scheduled time of a run that waits for the previous one; 0: none."""
     skipped_unix_s: _builtins.float
-    """The last tick that it did not run for; 0: there was none."""
+    """The last scheduled time that was skipped; 0: none."""
     skipped_reason: _builtins.str
     """Why it did not."""
     @_builtins.property
@@ -2865,19 +2942,19 @@ class Run(_message.Message):
     number: _builtins.int
     """Its number; 0: it began when the job was applied."""
     due_unix_s: _builtins.float
-    """The tick that it ran for; 0: none."""
+    """The scheduled time that it ran for; 0: none."""
     created_unix_s: _builtins.float
-    """When it was made."""
+    """When it was created."""
     started_unix_s: _builtins.float
     """When its first container started; 0: none has."""
     ended_unix_s: _builtins.float
-    """When its last container ended; 0: it is under way."""
+    """When its last container ended; 0: it is in progress."""
     exit_code: _builtins.int
-    """0: all of it completed; else that of the first slot that failed. Absent: it is under way."""
+    """0: all of it completed; else that of the first slot that failed. Absent: it is in progress."""
     reason: _builtins.str
     """Why it failed, or what it waits for; may be empty."""
     by: _builtins.str
-    """Who asked for it; empty: not known."""
+    """Who asked for it; empty: unknown."""
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of the nodes that it ran on; ids of those that are gone. At most 100."""
@@ -2907,7 +2984,10 @@ Global___Run: _TypeAlias = Run  # noqa: Y015
 
 @_typing.final
 class RestartServicesResponse(_message.Message):
-    """What the restart did."""
+    """python module: dray.views.projects
+
+    What the restart did: the project's revision afterwards, and one entry a service.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2921,7 +3001,7 @@ class RestartServicesResponse(_message.Message):
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
@@ -2945,7 +3025,9 @@ Global___RestartServicesResponse: _TypeAlias = RestartServicesResponse  # noqa: 
 
 @_typing.final
 class SyncSpec(_message.Message):
-    """The git branch and the files that a project is deployed from."""
+    """The git branch and the files that a project is deployed from.
+    python: required=url
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2960,9 +3042,13 @@ class SyncSpec(_message.Message):
     url: _builtins.str
     """The repository, without a password."""
     branch: _builtins.str
-    """The branch; by default "main"."""
+    """The branch; by default "main".
+    python: default="main"
+    """
     interval_s: _builtins.float
-    """Time between two polls, from 1 s to a day; by default 5 s."""
+    """Time between two polls, from 1 s to a day; by default 5 s.
+    python: default=5.0
+    """
     remove_orphans: _builtins.bool
     """Remove the services that a fast-forward commit deletes from the files."""
     allow_ignored: _builtins.bool
@@ -3008,7 +3094,9 @@ Global___SyncSpec: _TypeAlias = SyncSpec  # noqa: Y015
 
 @_typing.final
 class SyncCredentials(_message.Message):
-    """The secrets of a sync: encrypted at rest, never returned, at most 64 KiB together."""
+    """The secrets of a sync: encrypted at rest, never returned, at most 64 KiB together.
+    python: no_repr
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3060,7 +3148,9 @@ Global___SyncCredentials: _TypeAlias = SyncCredentials  # noqa: Y015
 
 @_typing.final
 class Sync(_message.Message):
-    """A project that follows a git branch, and its status."""
+    """A project that follows a git branch, and its status.
+    python: required=project,spec,state
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3456,7 +3546,10 @@ Global___RemoveSyncResponse: _TypeAlias = RemoveSyncResponse  # noqa: Y015
 
 @_typing.final
 class ListRevisionsRequest(_message.Message):
-    """Asks for a service's history."""
+    """python module: dray.views.projects
+
+    Asks for a service's history.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3494,7 +3587,7 @@ Global___ListRevisionsRequest: _TypeAlias = ListRevisionsRequest  # noqa: Y015
 
 @_typing.final
 class ListRevisionsResponse(_message.Message):
-    """A service's history."""
+    """A service's revision history, newest first."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3505,7 +3598,7 @@ class ListRevisionsResponse(_message.Message):
     """For the next page; empty: this is the last one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def revisions(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.ServiceRecord]:
@@ -3575,7 +3668,7 @@ Global___DiffRevisionsRequest: _TypeAlias = DiffRevisionsRequest  # noqa: Y015
 
 @_typing.final
 class DiffRevisionsResponse(_message.Message):
-    """What differs."""
+    """What differs between two revisions of a service, by path."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3589,7 +3682,7 @@ class DiffRevisionsResponse(_message.Message):
     """The newer revision."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___SpecChange]:
@@ -3657,7 +3750,7 @@ Global___RevertServiceRequest: _TypeAlias = RevertServiceRequest  # noqa: Y015
 
 @_typing.final
 class RevertServiceResponse(_message.Message):
-    """What the revert did."""
+    """What the revert did; `service.revision` is a new number."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3669,7 +3762,7 @@ class RevertServiceResponse(_message.Message):
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def service(self) -> Global___ServiceChange:
@@ -3731,7 +3824,7 @@ Global___RevertProjectRequest: _TypeAlias = RevertProjectRequest  # noqa: Y015
 
 @_typing.final
 class RevertProjectResponse(_message.Message):
-    """What the revert of a project did."""
+    """What the revert of a project did; the secrets with keys in `kept_secrets` did not change."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3747,7 +3840,7 @@ class RevertProjectResponse(_message.Message):
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
@@ -3819,7 +3912,7 @@ Global___PromoteServiceRequest: _TypeAlias = PromoteServiceRequest  # noqa: Y015
 
 @_typing.final
 class PromoteServiceResponse(_message.Message):
-    """What goes on."""
+    """The update that was promoted; `service.revision` is unchanged."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3831,7 +3924,7 @@ class PromoteServiceResponse(_message.Message):
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def service(self) -> Global___ServiceChange:
@@ -3859,7 +3952,11 @@ Global___PromoteServiceResponse: _TypeAlias = PromoteServiceResponse  # noqa: Y0
 
 @_typing.final
 class ExplainServiceRequest(_message.Message):
-    """Asks why a service is not as it should be."""
+    """python module: dray.views.explanations
+    Defines the API response that explains why a service has pending or restarting tasks.
+
+    Asks why a service is not as it should be.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3897,7 +3994,7 @@ Global___ExplainServiceRequest: _TypeAlias = ExplainServiceRequest  # noqa: Y015
 
 @_typing.final
 class ExplainServiceResponse(_message.Message):
-    """Why a service is not as it should be."""
+    """Why a service is not in its desired state."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3910,11 +4007,11 @@ class ExplainServiceResponse(_message.Message):
     REPLACED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def service(self) -> Global___Service:
-        """How it is."""
+        """Its status."""
 
     @_builtins.property
     def pending(self) -> _containers.RepeatedCompositeFieldContainer[Global___PendingExplanation]:
@@ -3930,7 +4027,7 @@ class ExplainServiceResponse(_message.Message):
 
     @_builtins.property
     def job(self) -> Global___Job:
-        """Its runs. Absent: it is no job, and nobody ran it by hand."""
+        """Its runs. Absent: it is not a job and has no manual runs."""
 
     @_builtins.property
     def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Task]:
@@ -3957,7 +4054,12 @@ Global___ExplainServiceResponse: _TypeAlias = ExplainServiceResponse  # noqa: Y0
 
 @_typing.final
 class ServiceScaling(_message.Message):
-    """How a service is scaled automatically."""
+    """python module: dray.views.scaling
+    Defines the autoscaling status of a service in API responses.
+
+    The autoscaling status of a service.
+    python: required=replicas_min,replicas_max
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3973,10 +4075,10 @@ class ServiceScaling(_message.Message):
     replicas: _builtins.int
     """What was decided on."""
     replicas_held: _builtins.int
-    """The highest wish of the last five minutes: it shrinks to no fewer."""
+    """The highest recommendation of the last five minutes, a floor for scaling down."""
     @_builtins.property
     def wishes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ScalingWish]:
-        """The last wishes; the highest counts."""
+        """The latest recommendations; the highest wins."""
 
     def __init__(
         self,
@@ -3997,7 +4099,9 @@ Global___ServiceScaling: _TypeAlias = ServiceScaling  # noqa: Y015
 
 @_typing.final
 class ScalingWish(_message.Message):
-    """How many replicas one target of automatic scaling asks for."""
+    """The replica count that one autoscaling target recommends.
+    python: required=target,goal
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4009,13 +4113,13 @@ class ScalingWish(_message.Message):
     target: _builtins.str
     """Its key below `x-dray.autoscale`: "cpu_percent"."""
     goal: _builtins.float
-    """What it aims at for each replica."""
+    """The target value per replica."""
     measured: _builtins.float
-    """What each replica has on average. Absent: it is not known."""
+    """What each replica has on average; absent: unknown."""
     replicas: _builtins.int
-    """What it asks for. Absent: it is not known, and nothing shrinks meanwhile."""
+    """The recommendation; absent: unknown, which blocks scaling down."""
     problem: _builtins.str
-    """Why it is not known."""
+    """Why unknown."""
     def __init__(
         self,
         *,
@@ -4042,7 +4146,10 @@ Global___ScalingWish: _TypeAlias = ScalingWish  # noqa: Y015
 
 @_typing.final
 class PendingExplanation(_message.Message):
-    """Why slots are pending."""
+    """python module: dray.views.projects
+
+    Why slots are pending.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4063,7 +4170,7 @@ class PendingExplanation(_message.Message):
 
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___RefusalCount]:
-        """How many nodes were refused for what; each node counts once, for its first reason."""
+        """How many nodes were refused for what; each counts once, for its first reason."""
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeRefusal]:
@@ -4088,7 +4195,9 @@ Global___PendingExplanation: _TypeAlias = PendingExplanation  # noqa: Y015
 
 @_typing.final
 class RefusalCount(_message.Message):
-    """How many nodes were refused for one reason."""
+    """How many nodes placement rejected for one reason: a constant phrase, and a description.
+    python: required=reason
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4118,7 +4227,9 @@ Global___RefusalCount: _TypeAlias = RefusalCount  # noqa: Y015
 
 @_typing.final
 class NodeRefusal(_message.Message):
-    """Why one node was refused."""
+    """All reasons why placement rejected one node, with figures.
+    python: required=node
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4148,7 +4259,11 @@ Global___NodeRefusal: _TypeAlias = NodeRefusal  # noqa: Y015
 
 @_typing.final
 class RestartExplanation(_message.Message):
-    """Why a slot's task does not stay up."""
+    """python module: dray.views.explanations
+
+    Why a slot's task does not stay up.
+    python: required=slot,task_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4192,7 +4307,11 @@ Global___RestartExplanation: _TypeAlias = RestartExplanation  # noqa: Y015
 
 @_typing.final
 class GetTaskRequest(_message.Message):
-    """Asks for one task."""
+    """python module: dray.views.tasks
+    Defines API responses about tasks.
+
+    Asks for one task.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4228,7 +4347,7 @@ class GetTaskResponse(_message.Message):
     TASK_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def task(self) -> Global___Task:
@@ -4250,7 +4369,9 @@ Global___GetTaskResponse: _TypeAlias = GetTaskResponse  # noqa: Y015
 
 @_typing.final
 class Task(_message.Message):
-    """A slot and the task that it has."""
+    """A slot and the task that it has.
+    python: required=slot,state
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4274,13 +4395,13 @@ class Task(_message.Message):
     IS_REPLACED_FIELD_NUMBER: _builtins.int
     JOB_RESULT_FIELD_NUMBER: _builtins.int
     state: Global___SlotState.ValueType
-    """How the slot is."""
+    """The slot's state."""
     task_id: _builtins.bytes
-    """Id of its task; empty: it has none yet, and the fields about a task are empty too."""
+    """Its task; empty: it has none yet, and the fields about a task are empty too."""
     node_id: _builtins.bytes
     """The task's node."""
     node_name: _builtins.str
-    """Name of the task's node."""
+    """Name of that node."""
     service_revision: _builtins.int
     """The task's revision of the service."""
     image: _builtins.str
@@ -4290,19 +4411,19 @@ class Task(_message.Message):
     is_stopping: _builtins.bool
     """It is told to stop."""
     runs_revision: _builtins.int
-    """The newest revision that the task runs: one that changed only numbers or policies leaves tasks
-    as they are. 0: not told by an older scheduler.
+    """The newest revision that the task matches; one that changed only counts or policies keeps its
+    tasks. 0: the scheduler is too old to report it.
     """
     traffic_percent: _builtins.int
-    """Per cent of the service's traffic that its revision gets during a canary update.
-    Absent: none does.
+    """Percent of the service's traffic that its revision gets during a canary update; absent: there
+    is none.
     """
     is_unheard: _builtins.bool
-    """Nothing comes back from its node at the moment, which is not judged yet: prefer other tasks."""
+    """Its node is not responding but has not been declared down yet: prefer other tasks."""
     is_crash_looping: _builtins.bool
     """Its container keeps exiting and is restarted. `state` tells how the current container is."""
     is_replaced: _builtins.bool
-    """It is history (`with_history`): a task that was replaced, or an earlier container of a task."""
+    """It is history: a task that was replaced, or an earlier container of a task."""
     @_builtins.property
     def slot(self) -> _state_pb2.SlotKey:
         """The slot."""
@@ -4313,11 +4434,11 @@ class Task(_message.Message):
 
     @_builtins.property
     def observed(self) -> _state_pb2.AttemptReport:
-        """What its node reports. Absent: unknown."""
+        """What its node reports; absent: unknown."""
 
     @_builtins.property
     def usage(self) -> _state_pb2.TaskUsage:
-        """What it uses, when asked for. Absent: not asked for, or unknown."""
+        """What it uses, when asked for; absent: not asked for, or unknown."""
 
     @_builtins.property
     def ports(self) -> _containers.RepeatedCompositeFieldContainer[_spec_pb2.PublishedPort]:
@@ -4325,8 +4446,8 @@ class Task(_message.Message):
 
     @_builtins.property
     def job_result(self) -> Global___JobResult:
-        """How this slot of a job ended, once its task is gone. Absent: it has not ended, or the
-        scheduler is older.
+        """How this slot of a job ended, once its task is gone; absent: it has not ended, or the scheduler
+        is older.
         """
 
     def __init__(
@@ -4462,7 +4583,7 @@ Global___ListTasksRequest: _TypeAlias = ListTasksRequest  # noqa: Y015
 
 @_typing.final
 class ListTasksResponse(_message.Message):
-    """Tasks by slot."""
+    """Tasks by slot, with slots that have none yet."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4473,7 +4594,7 @@ class ListTasksResponse(_message.Message):
     """For the next page; empty: this is the last one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Task]:
@@ -4496,7 +4617,10 @@ Global___ListTasksResponse: _TypeAlias = ListTasksResponse  # noqa: Y015
 
 @_typing.final
 class GetNodeRequest(_message.Message):
-    """Asks for one node."""
+    """python module: dray.views.nodes
+
+    Asks for one node.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4535,7 +4659,7 @@ class GetNodeResponse(_message.Message):
     REPLICATED_VOLUMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def node(self) -> Global___Node:
@@ -4547,11 +4671,11 @@ class GetNodeResponse(_message.Message):
 
     @_builtins.property
     def evidence(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.WitnessEvidence]:
-        """What other nodes' probes find of it."""
+        """The results of other nodes' probes of it."""
 
     @_builtins.property
     def replicated_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The replicated volumes that a drain has yet to move off it, as PROJECT/KEY."""
+        """Those that a drain has yet to move off it, as PROJECT/KEY."""
 
     def __init__(
         self,
@@ -4572,7 +4696,9 @@ Global___GetNodeResponse: _TypeAlias = GetNodeResponse  # noqa: Y015
 
 @_typing.final
 class Node(_message.Message):
-    """A node: its registry entry and how it is."""
+    """A node's record and status.
+    python: required=record,condition
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4588,7 +4714,7 @@ class Node(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     PATHS_FIELD_NUMBER: _builtins.int
     condition: _state_pb2.NodeCondition.ValueType
-    """What the leader holds it to be. UNKNOWN without a leader."""
+    """The leader's assessment of it; UNKNOWN without a leader."""
     condition_since_unix_s: _builtins.float
     """Since when."""
     condition_reason: _builtins.str
@@ -4603,23 +4729,23 @@ class Node(_message.Message):
 
     @_builtins.property
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.Fault]:
-        """What is wrong with it beside that."""
+        """Further problems."""
 
     @_builtins.property
     def info(self) -> _state_pb2.NodeInfo:
-        """What it said of itself when it connected. Absent: unknown."""
+        """The description that it sent when it connected; absent: unknown."""
 
     @_builtins.property
     def usage(self) -> _state_pb2.NodeUsage:
-        """What it uses. Absent: unknown."""
+        """Its resource usage; absent: unknown."""
 
     @_builtins.property
     def reserved(self) -> _spec_pb2.NodeCapacity:
-        """What placement has set aside on it."""
+        """Resources reserved by its tasks."""
 
     @_builtins.property
     def paths(self) -> _state_pb2.NodePaths:
-        """How it reaches the other nodes. Absent: it has no mesh address, or it is unknown."""
+        """How it reaches the other nodes; absent: it has no mesh address, or it is unknown."""
 
     def __init__(
         self,
@@ -4687,7 +4813,7 @@ class ListNodesResponse(_message.Message):
     """For the next page; empty: this is the last one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Node]:
@@ -4774,7 +4900,7 @@ Global___UpdateNodeRequest: _TypeAlias = UpdateNodeRequest  # noqa: Y015
 
 @_typing.final
 class UpdateNodeResponse(_message.Message):
-    """The node afterwards."""
+    """The node afterwards; with `dry_run` what the leader would do."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4783,7 +4909,7 @@ class UpdateNodeResponse(_message.Message):
     ACTIONS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def node(self) -> Global___Node:
@@ -4850,7 +4976,7 @@ Global___RemoveNodeRequest: _TypeAlias = RemoveNodeRequest  # noqa: Y015
 
 @_typing.final
 class RemoveNodeResponse(_message.Message):
-    """What the removal did."""
+    """The slots that move to other nodes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4858,7 +4984,7 @@ class RemoveNodeResponse(_message.Message):
     MOVED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def moved(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.SlotKey]:
@@ -4920,7 +5046,7 @@ Global___RemoveOrphansRequest: _TypeAlias = RemoveOrphansRequest  # noqa: Y015
 
 @_typing.final
 class RemoveOrphansResponse(_message.Message):
-    """Which orphans end."""
+    """The orphaned containers that are being removed."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4928,7 +5054,7 @@ class RemoveOrphansResponse(_message.Message):
     ORPHANS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def orphans(self) -> _containers.RepeatedCompositeFieldContainer[_node_pb2.Orphan]:
@@ -4978,7 +5104,7 @@ Global___ListMembersRequest: _TypeAlias = ListMembersRequest  # noqa: Y015
 
 @_typing.final
 class ListMembersResponse(_message.Message):
-    """A node's view of gossip."""
+    """A node's view of gossip: all members, by name."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -4986,7 +5112,7 @@ class ListMembersResponse(_message.Message):
     MEMBERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[_node_pb2.Member]:
@@ -5042,7 +5168,7 @@ Global___PlanRebalanceRequest: _TypeAlias = PlanRebalanceRequest  # noqa: Y015
 
 @_typing.final
 class PlanRebalanceResponse(_message.Message):
-    """A plan of moves, each valid after those before it."""
+    """Moves, each valid after those before it, and names of the nodes that they empty."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5051,7 +5177,7 @@ class PlanRebalanceResponse(_message.Message):
     FREED_NODES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def moves(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedAction]:
@@ -5078,7 +5204,7 @@ Global___PlanRebalanceResponse: _TypeAlias = PlanRebalanceResponse  # noqa: Y015
 
 @_typing.final
 class RebalanceSettings(_message.Message):
-    """What the cluster moves by itself, and when."""
+    """The settings of automatic rebalancing."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5087,12 +5213,16 @@ class RebalanceSettings(_message.Message):
     FROM_MINUTE_FIELD_NUMBER: _builtins.int
     UNTIL_MINUTE_FIELD_NUMBER: _builtins.int
     mode: _spec_pb2.RebalanceMode.ValueType
-    """For services that do not say it themselves. Absent: SUGGEST."""
+    """The default for services that set none. Absent: SUGGEST.
+    python: default=SUGGEST
+    """
     goal: Global___RebalanceGoal.ValueType
-    """What it aims at. Absent: EVEN."""
+    """What it aims at. Absent: EVEN.
+    python: default=EVEN
+    """
     from_minute: _builtins.int
-    """The part of the day in which it acts, in minutes after midnight, UTC; it also acts whenever
-    that begins. Both the same: at any time, and only for nodes that joined or returned.
+    """Start of the daily window, in minutes after midnight UTC; rebalancing also runs whenever the
+    window opens. Equal to `until_minute`: at any time, but only for nodes that joined or returned.
     """
     until_minute: _builtins.int
     """Its end, 0 to 1,439."""
@@ -5114,7 +5244,9 @@ Global___RebalanceSettings: _TypeAlias = RebalanceSettings  # noqa: Y015
 
 @_typing.final
 class RebalanceRun(_message.Message):
-    """Moves that belong together: a user asked for them, or the cluster began them by itself."""
+    """One rebalancing operation, requested by a user or started automatically.
+    python: required=run_id,goal
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5128,13 +5260,15 @@ class RebalanceRun(_message.Message):
     FAILED_FIELD_NUMBER: _builtins.int
     MOVES_FIELD_NUMBER: _builtins.int
     run_id: _builtins.bytes
-    """Its id."""
+    """Its id.
+    python: type=RequestId
+    """
     goal: Global___RebalanceGoal.ValueType
     """What it aims at."""
     reason: _builtins.str
-    """Why it began, for people."""
+    """Why it began, for display."""
     by: _builtins.str
-    """The user who asked for it; empty: the cluster itself, or it is not known."""
+    """The user who asked for it; empty: the cluster itself, or unknown."""
     started_unix_s: _builtins.float
     """When it began."""
     ended_unix_s: _builtins.float
@@ -5145,7 +5279,7 @@ class RebalanceRun(_message.Message):
     """Tasks that stayed where they were, since their successor did not run."""
     @_builtins.property
     def moves(self) -> _containers.RepeatedCompositeFieldContainer[Global___PlannedAction]:
-        """Tasks that are on the move."""
+        """Moves in progress."""
 
     def __init__(
         self,
@@ -5170,7 +5304,10 @@ Global___RebalanceRun: _TypeAlias = RebalanceRun  # noqa: Y015
 
 @_typing.final
 class UpdateClusterRequest(_message.Message):
-    """Changes settings of the whole cluster; absent ones stay as they are."""
+    """python module: dray.views.status
+
+    Changes settings of the whole cluster; absent ones stay as they are.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5235,7 +5372,7 @@ Global___UpdateClusterRequest: _TypeAlias = UpdateClusterRequest  # noqa: Y015
 
 @_typing.final
 class UpdateClusterResponse(_message.Message):
-    """The cluster after the change."""
+    """The cluster's record after a change of its settings."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5243,7 +5380,7 @@ class UpdateClusterResponse(_message.Message):
     CLUSTER_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def cluster(self) -> _state_pb2.ClusterRecord:
@@ -5265,7 +5402,10 @@ Global___UpdateClusterResponse: _TypeAlias = UpdateClusterResponse  # noqa: Y015
 
 @_typing.final
 class GetRebalancingRequest(_message.Message):
-    """Asks how the cluster evens itself out."""
+    """python module: dray.views.nodes
+
+    Asks how the cluster evens itself out.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5289,7 +5429,7 @@ Global___GetRebalancingRequest: _TypeAlias = GetRebalancingRequest  # noqa: Y015
 
 @_typing.final
 class GetRebalancingResponse(_message.Message):
-    """How the cluster evens itself out."""
+    """The automatic rebalancing settings, and the latest operation, if any."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5298,11 +5438,13 @@ class GetRebalancingResponse(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def settings(self) -> Global___RebalanceSettings:
-        """What it does by itself."""
+        """What it does by itself.
+        python: default=empty
+        """
 
     @_builtins.property
     def run(self) -> Global___RebalanceRun:
@@ -5375,7 +5517,7 @@ Global___UpdateRebalancingRequest: _TypeAlias = UpdateRebalancingRequest  # noqa
 
 @_typing.final
 class UpdateRebalancingResponse(_message.Message):
-    """How the cluster evens itself out from now on."""
+    """The new settings, and the id of the operation that was started, if any."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5383,14 +5525,18 @@ class UpdateRebalancingResponse(_message.Message):
     SETTINGS_FIELD_NUMBER: _builtins.int
     RUN_ID_FIELD_NUMBER: _builtins.int
     run_id: _builtins.bytes
-    """Id of the moves that were begun. Absent: none were."""
+    """Id of the moves that were begun. Absent: none were.
+    python: type=RequestId
+    """
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def settings(self) -> Global___RebalanceSettings:
-        """What it does by itself."""
+        """What it does by itself.
+        python: default=empty
+        """
 
     def __init__(
         self,
@@ -5411,7 +5557,11 @@ Global___UpdateRebalancingResponse: _TypeAlias = UpdateRebalancingResponse  # no
 
 @_typing.final
 class ListEventsRequest(_message.Message):
-    """Asks for events."""
+    """python module: dray.views.watching
+    Defines the API messages of watch streams and event lists.
+
+    Asks for events.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5480,7 +5630,7 @@ class ListEventsResponse(_message.Message):
     """For the next page; empty: this is the last one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def events(self) -> _containers.RepeatedCompositeFieldContainer[_state_pb2.Event]:
@@ -5559,7 +5709,7 @@ Global___WatchRequest: _TypeAlias = WatchRequest  # noqa: Y015
 
 @_typing.final
 class WatchResponse(_message.Message):
-    """Objects and their changes, and how far the stream is."""
+    """A batch of objects or changes in a watch stream."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5568,18 +5718,18 @@ class WatchResponse(_message.Message):
     IS_COMPLETE_FIELD_NUMBER: _builtins.int
     CHANGES_FIELD_NUMBER: _builtins.int
     is_reset: _builtins.bool
-    """The client must forget all it knows: everything is sent again."""
+    """Discard all previous state: everything is sent again."""
     is_complete: _builtins.bool
-    """All objects as they are have been sent; changes follow."""
+    """The initial state has been sent in full; changes follow."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers. `store_revision`: everything up to it has been sent; the one to resume after.
-        Sent at least every 10 s.
+        """The response header. `store_revision`: everything up to it has been sent; the one to resume
+        after. Sent at least every 10 s.
         """
 
     @_builtins.property
     def changes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ObjectChange]:
-        """Changes in their order, at most 1,000."""
+        """In their order, at most 1,000."""
 
     def __init__(
         self,
@@ -5599,7 +5749,7 @@ Global___WatchResponse: _TypeAlias = WatchResponse  # noqa: Y015
 
 @_typing.final
 class ObjectChange(_message.Message):
-    """One object as it is now, or its end."""
+    """The current state of exactly one object; if it was deleted, only its name is set."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5653,7 +5803,10 @@ Global___ObjectChange: _TypeAlias = ObjectChange  # noqa: Y015
 
 @_typing.final
 class ExplainDnsRequest(_message.Message):
-    """Asks what a node's DNS answers."""
+    """python module: dray.views.streams
+
+    Asks what a node's DNS answers.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5687,7 +5840,7 @@ Global___ExplainDnsRequest: _TypeAlias = ExplainDnsRequest  # noqa: Y015
 
 @_typing.final
 class ExplainDnsResponse(_message.Message):
-    """What a node's DNS answers."""
+    """What a node's DNS answers: the node that was asked, and its response."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5698,7 +5851,7 @@ class ExplainDnsResponse(_message.Message):
     """Name of the node that was asked."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def answer(self) -> _node_pb2.DnsAnswer:
@@ -5751,7 +5904,10 @@ Global___StreamLogsRequest: _TypeAlias = StreamLogsRequest  # noqa: Y015
 
 @_typing.final
 class StreamLogsResponse(_message.Message):
-    """Log lines."""
+    """A batch of log lines, merged by time across nodes where possible, and notices.
+
+    `is_filtered`, in the first response, confirms that the query's filters are applied.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5765,7 +5921,9 @@ class StreamLogsResponse(_message.Message):
     """
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; in the first message only."""
+        """The response header; in the first message only.
+        python: default=None
+        """
 
     @_builtins.property
     def lines(self) -> _containers.RepeatedCompositeFieldContainer[_stream_pb2.LogLine]:
@@ -5825,7 +5983,9 @@ Global___ExecRequest: _TypeAlias = ExecRequest  # noqa: Y015
 
 @_typing.final
 class ExecOpen(_message.Message):
-    """Begins a command."""
+    """Begins a command.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5855,7 +6015,9 @@ Global___ExecOpen: _TypeAlias = ExecOpen  # noqa: Y015
 
 @_typing.final
 class ExecResponse(_message.Message):
-    """One message of a command to the user."""
+    """One message of a command to the user.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5863,7 +6025,7 @@ class ExecResponse(_message.Message):
     OUTPUT_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; in the first message only."""
+        """The response header; in the first message only."""
 
     @_builtins.property
     def output(self) -> _stream_pb2.ExecOutput:
@@ -5919,7 +6081,9 @@ Global___ForwardPortRequest: _TypeAlias = ForwardPortRequest  # noqa: Y015
 
 @_typing.final
 class ForwardPortOpen(_message.Message):
-    """Opens a connection."""
+    """Opens a connection.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5949,7 +6113,9 @@ Global___ForwardPortOpen: _TypeAlias = ForwardPortOpen  # noqa: Y015
 
 @_typing.final
 class ForwardPortResponse(_message.Message):
-    """One message of the container on a connection."""
+    """One message of the container on a connection.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -5962,8 +6128,8 @@ class ForwardPortResponse(_message.Message):
     """The container has closed the connection; the last message."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; in the first message only, which says that the connection is open: nothing is sent
-        before.
+        """The response header; in the first message only, which says that the connection is open: nothing
+        is sent before.
         """
 
     def __init__(
@@ -6013,7 +6179,9 @@ Global___CopyToTaskRequest: _TypeAlias = CopyToTaskRequest  # noqa: Y015
 
 @_typing.final
 class CopyOpen(_message.Message):
-    """Begins a copy."""
+    """Begins a copy.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6043,7 +6211,7 @@ Global___CopyOpen: _TypeAlias = CopyOpen  # noqa: Y015
 
 @_typing.final
 class CopyToTaskResponse(_message.Message):
-    """The copy is done."""
+    """The copy is done: bytes of content that were written."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6053,7 +6221,7 @@ class CopyToTaskResponse(_message.Message):
     """Bytes of content that were written."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -6101,7 +6269,9 @@ Global___CopyFromTaskRequest: _TypeAlias = CopyFromTaskRequest  # noqa: Y015
 
 @_typing.final
 class CopyFromTaskResponse(_message.Message):
-    """A piece of the tar archive."""
+    """A piece of the tar archive.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6111,7 +6281,7 @@ class CopyFromTaskResponse(_message.Message):
     """The piece, at most 64 KiB. The stream's end with OK means that it is whole."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; in the first message only."""
+        """The response header; in the first message only."""
 
     def __init__(
         self,
@@ -6129,7 +6299,10 @@ Global___CopyFromTaskResponse: _TypeAlias = CopyFromTaskResponse  # noqa: Y015
 
 @_typing.final
 class LoadImageRequest(_message.Message):
-    """One message of an image that goes to a node."""
+    """python module: dray.views.images
+
+    One message of an image that goes to a node.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6159,7 +6332,9 @@ Global___LoadImageRequest: _TypeAlias = LoadImageRequest  # noqa: Y015
 
 @_typing.final
 class LoadImageOpen(_message.Message):
-    """Begins an image."""
+    """Begins an image.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6207,7 +6382,7 @@ Global___LoadImageOpen: _TypeAlias = LoadImageOpen  # noqa: Y015
 
 @_typing.final
 class LoadImageResponse(_message.Message):
-    """The node has the image."""
+    """The result of an image upload: bytes received, or 0 if the node already had the image."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6219,7 +6394,7 @@ class LoadImageResponse(_message.Message):
     """
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -6275,8 +6450,8 @@ Global___FetchImageRequest: _TypeAlias = FetchImageRequest  # noqa: Y015
 
 @_typing.final
 class FetchImageResponse(_message.Message):
-    """How far the fetching is. None: the node had the image already. The stream's end with OK means
-    that the node has it.
+    """The progress of an image pull, in bytes; a total of 0 is not known yet. Nothing is sent if the
+    node already had the image. The node has it when the stream ends with OK.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -6290,7 +6465,9 @@ class FetchImageResponse(_message.Message):
     """Bytes in all; 0: not known yet."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; in the first message only."""
+        """The response header; in the first message only.
+        python: default=None
+        """
 
     def __init__(
         self,
@@ -6347,7 +6524,7 @@ Global___InspectImagesRequest: _TypeAlias = InspectImagesRequest  # noqa: Y015
 
 @_typing.final
 class InspectImagesResponse(_message.Message):
-    """One message for each image, in the order in which they are found."""
+    """The result for one image of a query; results are sent in the order in which they are found."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6355,11 +6532,15 @@ class InspectImagesResponse(_message.Message):
     IMAGE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; in the first message only."""
+        """The response header; in the first message only.
+        python: default=None
+        """
 
     @_builtins.property
     def image(self) -> _stream_pb2.ImageInfo:
-        """What was found."""
+        """What was found.
+        python: default=empty
+        """
 
     def __init__(
         self,
@@ -6377,7 +6558,10 @@ Global___InspectImagesResponse: _TypeAlias = InspectImagesResponse  # noqa: Y015
 
 @_typing.final
 class GetUsageHistoryRequest(_message.Message):
-    """Asks what a node has used in the last hour."""
+    """python module: dray.views.usage
+
+    Asks what a node has used in the last hour.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6411,7 +6595,7 @@ Global___GetUsageHistoryRequest: _TypeAlias = GetUsageHistoryRequest  # noqa: Y0
 
 @_typing.final
 class GetUsageHistoryResponse(_message.Message):
-    """What it has used."""
+    """What a node has used in the last hour."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6419,11 +6603,13 @@ class GetUsageHistoryResponse(_message.Message):
     HISTORY_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def history(self) -> _node_pb2.UsageHistory:
-        """What was used."""
+        """What was used.
+        python: default=empty
+        """
 
     def __init__(
         self,
@@ -6441,7 +6627,10 @@ Global___GetUsageHistoryResponse: _TypeAlias = GetUsageHistoryResponse  # noqa: 
 
 @_typing.final
 class ListStorageRequest(_message.Message):
-    """Asks what a node's engine stores."""
+    """python module: dray.views.storage
+
+    Asks what a node's engine stores.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6475,7 +6664,7 @@ Global___ListStorageRequest: _TypeAlias = ListStorageRequest  # noqa: Y015
 
 @_typing.final
 class ListStorageResponse(_message.Message):
-    """A part of what it stores. The stream's end with OK means that it is all."""
+    """A part of what a node's engine stores. The list is complete when the stream ends with OK."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6483,7 +6672,9 @@ class ListStorageResponse(_message.Message):
     STORAGE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; in the first message only."""
+        """The response header; in the first message only.
+        python: default=None
+        """
 
     @_builtins.property
     def storage(self) -> _node_pb2.StorageAnswer:
@@ -6547,14 +6738,14 @@ Global___MoveVolumeRequest: _TypeAlias = MoveVolumeRequest  # noqa: Y015
 
 @_typing.final
 class MoveVolumeResponse(_message.Message):
-    """It is so."""
+    """The volume is now recorded on another node."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     HEADER_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -6615,7 +6806,7 @@ Global___RecoverVolumeRequest: _TypeAlias = RecoverVolumeRequest  # noqa: Y015
 
 @_typing.final
 class RecoverVolumeResponse(_message.Message):
-    """What was decided."""
+    """The lost copy of a volume was given up, or another copy is the current one."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6626,14 +6817,14 @@ class RecoverVolumeResponse(_message.Message):
     IS_REPEATED_FIELD_NUMBER: _builtins.int
     REPLICA_NODES_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
-    """Docker's name of the volume, or the path."""
+    """Docker's name of the volume, or the path of a bind mount."""
     previous_node: _builtins.str
     """Name of the node whose copy was the current one."""
     is_repeated: _builtins.bool
     """The same `request_id` had been carried out before."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def stale_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -6697,7 +6888,7 @@ Global___RemoveStorageRequest: _TypeAlias = RemoveStorageRequest  # noqa: Y015
 
 @_typing.final
 class RemoveStorageResponse(_message.Message):
-    """What became of one thing. The stream's end with OK means that all were tried."""
+    """The outcome of one removal. All were tried when the stream ends with OK."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6705,7 +6896,9 @@ class RemoveStorageResponse(_message.Message):
     REMOVED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; in the first message only."""
+        """The response header; in the first message only.
+        python: default=None
+        """
 
     @_builtins.property
     def removed(self) -> _node_pb2.StorageRemoved:
@@ -6727,7 +6920,10 @@ Global___RemoveStorageResponse: _TypeAlias = RemoveStorageResponse  # noqa: Y015
 
 @_typing.final
 class OidcRule(_message.Message):
-    """The CI jobs that may use a deploy key. Each list has at most 16 items of 255 bytes."""
+    """The CI jobs that may use a deploy key. A job must meet every condition. Each list has at most 16
+    items of 255 bytes.
+    python: required=provider,repository
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6742,24 +6938,26 @@ class OidcRule(_message.Message):
     provider: Global___OidcProvider.ValueType
     """The CI system."""
     repository: _builtins.str
-    """Its full path, such as "acme/shop"."""
+    """Its full path, such as `acme/shop`; letter case is ignored."""
     allows_pull_requests: _builtins.bool
     """Also allow the jobs of any pull or merge request."""
     issuer: _builtins.str
-    """HTTPS URL of the issuer. Empty: that of github.com or gitlab.com."""
+    """The issuer's HTTPS URL. Empty: that of github.com or gitlab.com."""
     issuer_ca: _builtins.bytes
-    """CAs of the issuer's TLS certificate, PEM, at most 8 KiB. Empty: the system's."""
+    """The CAs of the issuer's TLS certificate, PEM, at most 8 KiB. Empty: the managers' system CAs."""
     @_builtins.property
     def refs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Allowed branches ("refs/heads/main") and tags ("refs/tags/v*")."""
+        """The allowed branches (`refs/heads/main`) and tags (`refs/tags/v*`); `*` is any text."""
 
     @_builtins.property
     def events(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Events that may have started a job for `refs`. Empty: those that need write access."""
+        """The events that may have started a job for `refs`. Empty: those that only users with write
+        access can cause.
+        """
 
     @_builtins.property
     def claims(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Other required claims, each as NAME=VALUE."""
+        """Other claims that the token must have, each as `NAME=VALUE`."""
 
     def __init__(
         self,
@@ -6783,7 +6981,9 @@ Global___OidcRule: _TypeAlias = OidcRule  # noqa: Y015
 
 @_typing.final
 class DeployKey(_message.Message):
-    """The metadata of a deploy key."""
+    """The metadata of a deploy key. The cluster does not store the key itself.
+    python: required=key_id,user
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6796,7 +6996,7 @@ class DeployKey(_message.Message):
     CREATED_BY_FIELD_NUMBER: _builtins.int
     USED_UNIX_S_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
-    """16 hexadecimal digits."""
+    """Identifies it: 16 hexadecimal digits."""
     user: _builtins.str
     """The user that it logs in as."""
     description: _builtins.str
@@ -6811,7 +7011,7 @@ class DeployKey(_message.Message):
     """Its last login, to within a minute; 0: never."""
     @_builtins.property
     def oidc(self) -> Global___OidcRule:
-        """If present, the key works only together with a matching OIDC token."""
+        """If set, the key works only together with a matching OIDC token, and is no secret."""
 
     def __init__(
         self,
@@ -6883,7 +7083,7 @@ Global___CreateDeployKeyRequest: _TypeAlias = CreateDeployKeyRequest  # noqa: Y0
 
 @_typing.final
 class CreateDeployKeyResponse(_message.Message):
-    """The registered key."""
+    """The stored key, and the CA (PEM) whose public key goes into the key's text."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -6941,7 +7141,7 @@ Global___ListDeployKeysRequest: _TypeAlias = ListDeployKeysRequest  # noqa: Y015
 
 @_typing.final
 class ListDeployKeysResponse(_message.Message):
-    """The deploy keys."""
+    """The deploy keys, by user and age."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7005,7 +7205,7 @@ Global___RemoveDeployKeyRequest: _TypeAlias = RemoveDeployKeyRequest  # noqa: Y0
 
 @_typing.final
 class RemoveDeployKeyResponse(_message.Message):
-    """The key was revoked."""
+    """The key was revoked, with all certificates that were obtained with it."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7097,7 +7297,9 @@ Global___ExchangeDeployKeyResponse: _TypeAlias = ExchangeDeployKeyResponse  # no
 
 @_typing.final
 class JoinToken(_message.Message):
-    """What is known of a token. Its secret is known to nobody but who has the token."""
+    """The metadata of a join token. Only its holder knows the secret.
+    python: required=token_id,kind
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7115,17 +7317,19 @@ class JoinToken(_message.Message):
     kind: Global___TokenKind.ValueType
     """Who may join with it."""
     user: _builtins.str
-    """The user that a person becomes; empty for machines."""
+    """The user that it logs in as; empty for node tokens."""
     created_unix_s: _builtins.float
-    """When it was made."""
+    """When it was created."""
     expires_unix_s: _builtins.float
-    """From when on it is refused."""
+    """When it expires."""
     uses_left: _builtins.int
-    """How often it can still be used. Absent: as often as it is needed."""
+    """How often it can still be used; absent: unlimited."""
     created_by: _builtins.str
     """Name of the user who made it."""
     node_id: _builtins.bytes
-    """The only node that it admits; empty: any new one, and known ones that have their key."""
+    """The only node that it admits, even without that node's key; empty: any new node, and known ones
+    that have their key.
+    """
     is_for_migration: _builtins.bool
     """It also admits registered nodes without a recorded key, after `dray secure`."""
     def __init__(
@@ -7211,7 +7415,7 @@ Global___JoinRequest: _TypeAlias = JoinRequest  # noqa: Y015
 
 @_typing.final
 class JoinResponse(_message.Message):
-    """What a machine or person needs to take part."""
+    """The certificate and addresses that a node or user receives on joining."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7226,14 +7430,14 @@ class JoinResponse(_message.Message):
     certificate: _builtins.bytes
     """The signed certificate, PEM."""
     authorities: _builtins.bytes
-    """The authorities whose certificates the cluster trusts, PEM."""
+    """The CAs whose certificates the cluster trusts, PEM."""
     name: _builtins.str
     """Who the caller is from now on: name of the node or user."""
     now_unix_s: _builtins.float
     """The scheduler's clock."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def schedulers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -7245,7 +7449,7 @@ class JoinResponse(_message.Message):
 
     @_builtins.property
     def managers_without_public_address(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Names of the managers that have no label `public-address`."""
+        """Names of the managers that lack that label."""
 
     def __init__(
         self,
@@ -7269,7 +7473,7 @@ Global___JoinResponse: _TypeAlias = JoinResponse  # noqa: Y015
 
 @_typing.final
 class ManagerKeys(_message.Message):
-    """What makes a machine a manager. Whoever has it can read everything in the store."""
+    """The keys that a manager receives on joining; they give full access to the store."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7279,16 +7483,16 @@ class ManagerKeys(_message.Message):
     STORE_URLS_FIELD_NUMBER: _builtins.int
     STORE_ENDORSEMENTS_FIELD_NUMBER: _builtins.int
     secrets_key: _builtins.bytes
-    """Keys that secrets are sealed with, 32 bytes each: the first seals, all open."""
+    """Encryption keys of secrets, 32 bytes each; the first encrypts, all decrypt."""
     store_authority: _builtins.bytes
-    """Certificate of the store's own authority, PEM. While an older one is trusted, also that one's
-    and those in which it names the new one.
+    """etcd's CA bundle, PEM. It includes older CAs that are still trusted, and the certificates in
+    which they cross-sign the current one.
     """
     store_authority_key: _builtins.bytes
     """Its private key, PEM."""
     store_endorsements: _builtins.bytes
-    """Certificates, PEM, in which authorities that are trusted no more name the present one. A member
-    shows them beside its own: until another one starts again, it may trust nothing else.
+    """Certificates, PEM, in which retired CAs cross-sign the current one. A member presents them with
+    its own, because a peer that has not restarted may trust only those CAs.
     """
     @_builtins.property
     def store_urls(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -7341,7 +7545,7 @@ Global___RenewCertificateRequest: _TypeAlias = RenewCertificateRequest  # noqa: 
 
 @_typing.final
 class RenewCertificateResponse(_message.Message):
-    """The new certificate."""
+    """A new certificate, and the CAs that the cluster trusts; both PEM."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7354,7 +7558,7 @@ class RenewCertificateResponse(_message.Message):
     """The authorities whose certificates the cluster trusts, PEM."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -7438,7 +7642,7 @@ Global___CreateTokenRequest: _TypeAlias = CreateTokenRequest  # noqa: Y015
 
 @_typing.final
 class CreateTokenResponse(_message.Message):
-    """The token."""
+    """A token, and the current signing CA (PEM), whose public key goes into the token string."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7449,7 +7653,7 @@ class CreateTokenResponse(_message.Message):
     """The authority that signs certificates now, PEM: its key is part of the token's text."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def token(self) -> Global___JoinToken:
@@ -7496,7 +7700,7 @@ Global___ListTokensRequest: _TypeAlias = ListTokensRequest  # noqa: Y015
 
 @_typing.final
 class ListTokensResponse(_message.Message):
-    """The tokens."""
+    """The tokens that are still valid, newest first."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7504,7 +7708,7 @@ class ListTokensResponse(_message.Message):
     TOKENS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___JoinToken]:
@@ -7560,14 +7764,14 @@ Global___RemoveTokenRequest: _TypeAlias = RemoveTokenRequest  # noqa: Y015
 
 @_typing.final
 class RemoveTokenResponse(_message.Message):
-    """It has ended."""
+    """The token was revoked."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     HEADER_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -7584,7 +7788,9 @@ Global___RemoveTokenResponse: _TypeAlias = RemoveTokenResponse  # noqa: Y015
 
 @_typing.final
 class LoginRenewal(_message.Message):
-    """A renewed certificate. Connections that were opened with the same key stay valid as long as it."""
+    """A renewed certificate. Open connections with the same key stay valid as long as it does.
+    python: required=key_sha256,authority_id,expires_unix_s
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7614,7 +7820,9 @@ Global___LoginRenewal: _TypeAlias = LoginRenewal  # noqa: Y015
 
 @_typing.final
 class User(_message.Message):
-    """Somebody who uses the cluster."""
+    """A user of the cluster.
+    python: required=name,role
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7630,13 +7838,13 @@ class User(_message.Message):
     DEFAULT_LIMITS_FIELD_NUMBER: _builtins.int
     MAX_LIMITS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Lower-case letters, digits, '.', '_', '-' and '@'; at most 63."""
+    """Lower-case letters, digits, ".", "_", "-" and "@"; at most 63."""
     role: Global___Role.ValueType
     """What they may do."""
     created_unix_s: _builtins.float
     """When the user was added."""
     valid_from_unix_s: _builtins.float
-    """Certificates that were made before are refused."""
+    """Certificates issued before this time are rejected."""
     certified_unix_s: _builtins.float
     """When the user last got a certificate; 0: never."""
     @_builtins.property
@@ -7666,7 +7874,9 @@ class User(_message.Message):
 
     @_builtins.property
     def max_limits(self) -> _state_pb2.ContainerLimits:
-        """The highest limits that a tenant may set, and the defaults of the defaults. Absent: as above."""
+        """The highest limits that a tenant may set; also the defaults, where those are not set. Absent:
+        as for `default_limits`.
+        """
 
     def __init__(
         self,
@@ -7778,7 +7988,7 @@ class SetUserResponse(_message.Message):
     USER_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def user(self) -> Global___User:
@@ -7824,7 +8034,7 @@ Global___ListUsersRequest: _TypeAlias = ListUsersRequest  # noqa: Y015
 
 @_typing.final
 class ListUsersResponse(_message.Message):
-    """The users."""
+    """The users by name."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7832,7 +8042,7 @@ class ListUsersResponse(_message.Message):
     USERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def users(self) -> _containers.RepeatedCompositeFieldContainer[Global___User]:
@@ -7895,7 +8105,7 @@ class RemoveUserResponse(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -7912,7 +8122,9 @@ Global___RemoveUserResponse: _TypeAlias = RemoveUserResponse  # noqa: Y015
 
 @_typing.final
 class ClusterAuthority(_message.Message):
-    """An authority of the cluster: its certificates are accepted."""
+    """A CA that the cluster trusts.
+    python: required=authority_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7966,7 +8178,7 @@ Global___GetAuthorityRequest: _TypeAlias = GetAuthorityRequest  # noqa: Y015
 
 @_typing.final
 class GetAuthorityResponse(_message.Message):
-    """The authorities, and who still needs one that no longer signs."""
+    """The trusted CAs, and who still depends on an older one."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -7978,7 +8190,7 @@ class GetAuthorityResponse(_message.Message):
     MANAGERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def authorities(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterAuthority]:
@@ -7988,7 +8200,7 @@ class GetAuthorityResponse(_message.Message):
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Names of the nodes that have not shown a certificate of the one that signs. At most 10,000."""
+        """Names of the nodes that have not presented a certificate from the signing CA; at most 10,000."""
 
     @_builtins.property
     def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -7996,11 +8208,11 @@ class GetAuthorityResponse(_message.Message):
 
     @_builtins.property
     def tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Ids of the tokens that were made with an older one, and end with it."""
+        """Ids of the tokens that were created with an older CA, and expire with it."""
 
     @_builtins.property
     def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Addresses of the managers whose etcd needs an older authority of its own, or still trusts one."""
+        """Addresses of the managers whose etcd needs an older CA of its own, or still trusts one."""
 
     def __init__(
         self,
@@ -8052,7 +8264,7 @@ Global___ReplaceAuthorityRequest: _TypeAlias = ReplaceAuthorityRequest  # noqa: 
 
 @_typing.final
 class ReplaceAuthorityResponse(_message.Message):
-    """The authorities afterwards."""
+    """The CAs after a rotation."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8061,11 +8273,11 @@ class ReplaceAuthorityResponse(_message.Message):
     MANAGERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def authorities(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterAuthority]:
-        """As in GetAuthorityResponse."""
+        """The newest first."""
 
     @_builtins.property
     def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -8124,7 +8336,7 @@ Global___RetireAuthoritiesRequest: _TypeAlias = RetireAuthoritiesRequest  # noqa
 
 @_typing.final
 class RetireAuthoritiesResponse(_message.Message):
-    """Who has to join or log in again."""
+    """The CA that is left, and who has to join or log in again."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8136,11 +8348,11 @@ class RetireAuthoritiesResponse(_message.Message):
     MANAGERS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def authorities(self) -> _containers.RepeatedCompositeFieldContainer[Global___ClusterAuthority]:
-        """As in GetAuthorityResponse."""
+        """As in `GetAuthorityResponse`."""
 
     @_builtins.property
     def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -8152,13 +8364,11 @@ class RetireAuthoritiesResponse(_message.Message):
 
     @_builtins.property
     def tokens(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Ids of tokens that have ended."""
+        """Ids of tokens that are no longer valid."""
 
     @_builtins.property
     def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Addresses of the managers whose etcd starts again to forget the older authority, one after the
-        other.
-        """
+        """Addresses of the managers whose etcd restarts to drop the older CA, one at a time."""
 
     def __init__(
         self,
@@ -8180,7 +8390,9 @@ Global___RetireAuthoritiesResponse: _TypeAlias = RetireAuthoritiesResponse  # no
 
 @_typing.final
 class SecretsKey(_message.Message):
-    """A key that secrets are sealed with in the store; the key itself is never told."""
+    """The metadata of an encryption key for stored secrets, without the key itself.
+    python: required=number
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8190,9 +8402,9 @@ class SecretsKey(_message.Message):
     number: _builtins.int
     """Names it: the beginning of its digest."""
     created_unix_s: _builtins.float
-    """When it was made; 0: with the cluster."""
+    """When it was created; 0: with the cluster."""
     is_sealing: _builtins.bool
-    """It seals what is stored from now on."""
+    """It is the current key, which encrypts new data."""
     def __init__(
         self,
         *,
@@ -8234,7 +8446,7 @@ Global___GetSecretsKeysRequest: _TypeAlias = GetSecretsKeysRequest  # noqa: Y015
 
 @_typing.final
 class GetSecretsKeysResponse(_message.Message):
-    """The keys of the secrets, and how far their replacement is."""
+    """The encryption keys of secrets, and the progress of their rotation."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8243,10 +8455,10 @@ class GetSecretsKeysResponse(_message.Message):
     LEFT_FIELD_NUMBER: _builtins.int
     SCHEDULERS_FIELD_NUMBER: _builtins.int
     left: _builtins.int
-    """Secrets, credentials and authorities that are still sealed with an older one."""
+    """Secrets, credentials and CAs that are still encrypted with an older one."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecretsKey]:
@@ -8304,7 +8516,7 @@ Global___RotateSecretsKeyRequest: _TypeAlias = RotateSecretsKeyRequest  # noqa: 
 
 @_typing.final
 class RotateSecretsKeyResponse(_message.Message):
-    """The keys afterwards."""
+    """The keys afterwards, the newest first."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8312,7 +8524,7 @@ class RotateSecretsKeyResponse(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecretsKey]:
@@ -8372,7 +8584,7 @@ class RetireSecretsKeysResponse(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecretsKey]:
@@ -8394,7 +8606,11 @@ Global___RetireSecretsKeysResponse: _TypeAlias = RetireSecretsKeysResponse  # no
 
 @_typing.final
 class GetIngressRequest(_message.Message):
-    """Asks for the routes of the cluster's proxies."""
+    """python module: dray.views.ingress
+    Defines API responses about ingress routes, their traffic and their certificates.
+
+    Asks for the routes of the cluster's proxies.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8430,10 +8646,10 @@ class GetIngressResponse(_message.Message):
     is_enabled: _builtins.bool
     """There are proxies: `dray ingress enable` was run."""
     authority: _builtins.bytes
-    """Certificate of the authority for names that are not public, PEM. Empty: none was needed yet."""
+    """Certificate of the CA for names that are not public, PEM; empty: none was needed yet."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RouteStatus]:
@@ -8462,7 +8678,9 @@ Global___GetIngressResponse: _TypeAlias = GetIngressResponse  # noqa: Y015
 
 @_typing.final
 class CertificateStatus(_message.Message):
-    """The state of one host name's certificate."""
+    """The state of one host name's certificate.
+    python: required=host
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8478,13 +8696,13 @@ class CertificateStatus(_message.Message):
     host: _builtins.str
     """The host name."""
     issuer: _builtins.str
-    """Who issued it, as in RouteStatus. Empty: there is none."""
+    """Who issued it, as in `RouteStatus`; empty: there is none."""
     next_issuer: _builtins.str
     """Who is asked for the next one."""
     ends_unix_s: _builtins.float
     """When it expires; 0: there is none."""
     is_expiring: _builtins.bool
-    """It has expired, or has less than 14 days and less than a sixth of its validity left."""
+    """It has expired, or has less than 14 days and a sixth of its validity left."""
     problem: _builtins.str
     """Why the last attempt to obtain one failed; empty: it did not."""
     failures: _builtins.int
@@ -8492,7 +8710,7 @@ class CertificateStatus(_message.Message):
     next_attempt_unix_s: _builtins.float
     """When the next attempt starts; not in the future: it is due or running. 0: none is planned."""
     is_renewal_requested: _builtins.bool
-    """An attempt that RenewIngressCertificates asked for has not finished yet."""
+    """An attempt that a user asked for has not finished yet."""
     def __init__(
         self,
         *,
@@ -8552,14 +8770,14 @@ Global___RenewIngressCertificatesRequest: _TypeAlias = RenewIngressCertificatesR
 
 @_typing.final
 class RenewIngressCertificatesResponse(_message.Message):
-    """The request is stored; GetIngress shows its outcome."""
+    """The request is stored; `GetIngressResponse.certificates` shows its outcome."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
     HEADER_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -8576,7 +8794,9 @@ Global___RenewIngressCertificatesResponse: _TypeAlias = RenewIngressCertificates
 
 @_typing.final
 class RouteStatus(_message.Message):
-    """A route, and how its certificate is."""
+    """A route and the status of its certificate.
+    python: required=service,route
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8591,9 +8811,9 @@ class RouteStatus(_message.Message):
     Empty: it needs none, or there are no proxies.
     """
     ends_unix_s: _builtins.float
-    """Until when its certificate holds; 0: there is none."""
+    """When its certificate expires; 0: there is none."""
     problem: _builtins.str
-    """Why the last try to get another one failed; empty: it did not."""
+    """Why the last attempt to obtain a certificate failed; empty: it did not."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service that it leads to."""
@@ -8628,7 +8848,7 @@ Global___RouteStatus: _TypeAlias = RouteStatus  # noqa: Y015
 
 @_typing.final
 class RouteTraffic(_message.Message):
-    """How a route is used: averages over the last minute."""
+    """The traffic of a route, averaged over the last minute."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -8658,7 +8878,10 @@ Global___RouteTraffic: _TypeAlias = RouteTraffic  # noqa: Y015
 
 @_typing.final
 class SetBackupTargetRequest(_message.Message):
-    """Adds a backup target, or replaces one with all its credentials."""
+    """python module: dray.views.backups
+
+    Adds a backup target, or replaces one with all its credentials.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -9366,7 +9589,9 @@ class CopyVolumeResponse(_message.Message):
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
-        """How far it is."""
+        """How far it is.
+        python: default=empty
+        """
 
     def __init__(
         self,
@@ -9384,7 +9609,11 @@ Global___CopyVolumeResponse: _TypeAlias = CopyVolumeResponse  # noqa: Y015
 
 @_typing.final
 class Replica(_message.Message):
-    """A node that receives a volume's snapshots."""
+    """python module: dray.views.replicas
+    Defines what the API says about replicated volumes, and about operations on volumes.
+
+    A node that receives a volume's snapshots.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -9443,7 +9672,9 @@ class ReplicatedVolume(_message.Message):
     problem: _builtins.str
     """Why it is less protected than it should be; empty: it is not."""
     failover_obstacle: _builtins.str
-    """Why it would not fail over now, even if only for a moment; empty: it would, or has no `volume_loss`."""
+    """Why it would not fail over now, even if only for a moment; empty: it would, or its services
+    have no `volume_loss`.
+    """
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___Replica]:
         """The others."""
@@ -9518,7 +9749,7 @@ Global___TransferVolumeRequest: _TypeAlias = TransferVolumeRequest  # noqa: Y015
 
 @_typing.final
 class TransferVolumeResponse(_message.Message):
-    """Progress, or the result."""
+    """The progress of a move; without `progress`, its result."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -9526,7 +9757,7 @@ class TransferVolumeResponse(_message.Message):
     PROGRESS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; a warning says that the old copy stays."""
+        """The response header; a warning says that the old copy stays."""
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
@@ -9580,7 +9811,7 @@ Global___CancelVolumeOperationRequest: _TypeAlias = CancelVolumeOperationRequest
 
 @_typing.final
 class CancelVolumeOperationResponse(_message.Message):
-    """The operation has ended."""
+    """An operation that has ended."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -9593,7 +9824,7 @@ class CancelVolumeOperationResponse(_message.Message):
     """It had succeeded before it could be cancelled."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers; a warning says what state the volume is in."""
+        """The response header; a warning says what state the volume is in."""
 
     def __init__(
         self,
@@ -9648,7 +9879,7 @@ class ListReplicatedVolumesResponse(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def volumes(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicatedVolume]:
@@ -9742,7 +9973,7 @@ class PromoteReplicaResponse(_message.Message):
     """
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def progress(self) -> _backup_pb2.TransferProgress:
@@ -9840,7 +10071,7 @@ class ForkVolumeResponse(_message.Message):
     """Name of the node that had the destination's data; empty: none is recorded."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def kept_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -9892,7 +10123,7 @@ Global___SnapshotProjectRequest: _TypeAlias = SnapshotProjectRequest  # noqa: Y0
 
 @_typing.final
 class SnapshotProjectResponse(_message.Message):
-    """The snapshot, or why there is none."""
+    """The snapshot of a project's replicated volumes, or why there is none."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -9905,7 +10136,7 @@ class SnapshotProjectResponse(_message.Message):
     """Why it failed; empty: it did not."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     def __init__(
         self,
@@ -9962,7 +10193,7 @@ Global___RevertProjectDataRequest: _TypeAlias = RevertProjectDataRequest  # noqa
 
 @_typing.final
 class RevertProjectDataResponse(_message.Message):
-    """Sent when the revert is stored, and again when the data is in place. A dry run sends one."""
+    """Sent when a revert is stored, and again when the data is in place. A dry run sends one."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -9986,7 +10217,7 @@ class RevertProjectDataResponse(_message.Message):
     """The volumes have the snapshot's data."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
-        """Who answers."""
+        """The response header."""
 
     @_builtins.property
     def services(self) -> _containers.RepeatedCompositeFieldContainer[Global___ServiceChange]:
@@ -10032,7 +10263,11 @@ Global___RevertProjectDataResponse: _TypeAlias = RevertProjectDataResponse  # no
 
 @_typing.final
 class Problem(_message.Message):
-    """A bad state that lasts, or has lasted."""
+    """python module: dray.views.problems
+    Defines API responses about problems, and about the alerts that report them.
+
+    A bad state that lasts, or has lasted.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -10048,7 +10283,8 @@ class Problem(_message.Message):
     IS_SILENCED_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-    replication, quorum, cluster, alerts, zone-down and sync. Later releases may add more.
+    database, route, replication, volume, quorum, cluster, alerts, zone-down and sync. Later
+    releases may add more.
     """
     subject: _builtins.str
     """What has it, such as "shop/web" or "host1"."""
@@ -10560,7 +10796,11 @@ Global___SetSilenceResponse: _TypeAlias = SetSilenceResponse  # noqa: Y015
 
 @_typing.final
 class UpgradeBundle(_message.Message):
-    """A bundle of dray for one architecture."""
+    """python module: dray.views.upgrades
+    Defines API responses about upgrades of dray itself.
+
+    A bundle of dray for one architecture.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -10571,7 +10811,7 @@ class UpgradeBundle(_message.Message):
     architecture: _builtins.str
     """"amd64" or "arm64"."""
     sha256: _builtins.str
-    """SHA-256 of the archive, in lower-case hexadecimal."""
+    """Of the archive, in lower-case hexadecimal."""
     size_bytes: _builtins.int
     """Size of the archive, at most 1 GiB."""
     @_builtins.property
@@ -10596,7 +10836,9 @@ Global___UpgradeBundle: _TypeAlias = UpgradeBundle  # noqa: Y015
 
 @_typing.final
 class Upgrade(_message.Message):
-    """An upgrade or rollback. The store holds the latest one."""
+    """An upgrade or rollback. The store holds the latest one.
+    python: required=upgrade_id,version,phase
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -10666,15 +10908,21 @@ class Upgrade(_message.Message):
 
     @_builtins.property
     def switching(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Ids of the nodes that are restarting their daemons or etcd."""
+        """Ids of the nodes that are restarting their daemons or etcd.
+        python: type=NodeId
+        """
 
     @_builtins.property
     def behind(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Ids of the nodes that were absent when it ended, and have not caught up."""
+        """Ids of the nodes that were absent when it ended, and have not caught up.
+        python: type=NodeId
+        """
 
     @_builtins.property
     def switched(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Ids of the nodes that it has switched so far, which must stay connected."""
+        """Ids of the nodes that it has switched so far, which must stay connected.
+        python: type=NodeId
+        """
 
     def __init__(
         self,
@@ -10712,7 +10960,9 @@ Global___Upgrade: _TypeAlias = Upgrade  # noqa: Y015
 
 @_typing.final
 class NodeUpgrade(_message.Message):
-    """One node in an upgrade."""
+    """One node in an upgrade.
+    python: required=name,state
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -10792,7 +11042,9 @@ Global___UploadBundleRequest: _TypeAlias = UploadBundleRequest  # noqa: Y015
 
 @_typing.final
 class UploadBundleOpen(_message.Message):
-    """Begins an upload."""
+    """Begins an upload.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -10874,7 +11126,9 @@ Global___DownloadBundleRequest: _TypeAlias = DownloadBundleRequest  # noqa: Y015
 
 @_typing.final
 class DownloadBundleResponse(_message.Message):
-    """A piece of a bundle."""
+    """A piece of a bundle.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -11004,7 +11258,7 @@ Global___GetUpgradeRequest: _TypeAlias = GetUpgradeRequest  # noqa: Y015
 
 @_typing.final
 class GetUpgradeResponse(_message.Message):
-    """The latest upgrade."""
+    """The latest upgrade, if there has been one, and all nodes by name."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

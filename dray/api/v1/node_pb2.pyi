@@ -115,7 +115,11 @@ class _UpgradeStepEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_UpgradeSt
     """Restart etcd with another version."""
 
 class UpgradeStep(_UpgradeStep, metaclass=_UpgradeStepEnumTypeWrapper):
-    """What a node does for an upgrade."""
+    """python module: dray.cluster.upgrades
+    Defines the leader's orders for an upgrade, and the reports of nodes.
+
+    What a node does for an upgrade.
+    """
 
 UPGRADE_STEP_UNSPECIFIED: UpgradeStep.ValueType  # 0
 """Never sent."""
@@ -299,7 +303,11 @@ Global___RenewGrantsResponse: _TypeAlias = RenewGrantsResponse  # noqa: Y015
 
 @_typing.final
 class SessionRequest(_message.Message):
-    """One message from the node."""
+    """python module: dray.cluster.node_messages
+
+    One message from the node.
+    python: union=Up
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -427,7 +435,9 @@ Global___SessionRequest: _TypeAlias = SessionRequest  # noqa: Y015
 
 @_typing.final
 class Hello(_message.Message):
-    """Who the node is, and what it has seen."""
+    """A node's first message: its identity and last known cluster state.
+    python: required=node
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -442,26 +452,28 @@ class Hello(_message.Message):
     LAST_LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     IS_NEW_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
-    """Generation of the cluster it last knew; 0: none."""
+    """Generation of the cluster that it last knew; 0: none."""
     wire_minor: _builtins.int
     """Minor version of the wire that it speaks (proto/README.md)."""
     min_version: _builtins.str
-    """Oldest version of dray that it can work with, "0.3.0"."""
+    """Oldest version of dray that it can work with, "0.3.0"; empty: any."""
     assignment_mod_revision: _builtins.int
-    """Store revision of the assignment that it holds. Absent: it holds none."""
+    """Store revision of the assignment that it holds. Absent: it holds none.
+    python: type=StoreRevision
+    """
     is_new: _builtins.bool
     """It starts for the first time and asks to be registered; else an id that is not registered is
     refused.
     """
     @_builtins.property
     def node(self) -> _state_pb2.NodeInfo:
-        """Who it is. A stream of a higher life replaces one of a lower; the lower is refused as a
-        clone.
+        """The node. A stream with a higher boot number replaces one with a lower; the lower is refused as
+        a clone.
         """
 
     @_builtins.property
     def epoch(self) -> _state_pb2.Epoch:
-        """Highest epoch it has seen. Absent: none."""
+        """Highest epoch that it has seen; absent: none."""
 
     @_builtins.property
     def assignment_epoch(self) -> _state_pb2.Epoch:
@@ -503,7 +515,11 @@ Global___Hello: _TypeAlias = Hello  # noqa: Y015
 
 @_typing.final
 class AttemptReports(_message.Message):
-    """The newest attempts of the node's tasks."""
+    """The newest attempt of each of the node's tasks, complete or only what changed, and all pulls.
+
+    Times are by the node's clock, which showed `sent_unix_s` (0: unknown) when this was sent.
+    python: required=is_complete
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -526,6 +542,7 @@ class AttemptReports(_message.Message):
     def forgotten_tasks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Ids of tasks that the node has forgotten: their end was reported, their container is removed,
         no assignment lists them.
+        python: type=TaskId
         """
 
     @_builtins.property
@@ -553,7 +570,9 @@ Global___AttemptReports: _TypeAlias = AttemptReports  # noqa: Y015
 
 @_typing.final
 class PullProgress(_message.Message):
-    """How far the fetching of an image is."""
+    """Progress of an image pull, in bytes; a total of 0 is unknown.
+    python: required=reference,done_bytes,total_bytes
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -583,7 +602,9 @@ Global___PullProgress: _TypeAlias = PullProgress  # noqa: Y015
 
 @_typing.final
 class UsageReport(_message.Message):
-    """Use of resources, every 5 s; only what changed."""
+    """Resource usage, every 5 s; only what has changed.
+    python: required=is_complete
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -623,8 +644,8 @@ Global___UsageReport: _TypeAlias = UsageReport  # noqa: Y015
 
 @_typing.final
 class RequestReport(_message.Message):
-    """What the node's proxy has answered: first all that it knows, then what has changed, at most every
-    2 s.
+    """Request counts of the node's proxy. Complete on a new stream, then only changes, at most every 2
+    s.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -649,7 +670,9 @@ Global___RequestReport: _TypeAlias = RequestReport  # noqa: Y015
 
 @_typing.final
 class RouteRequests(_message.Message):
-    """What a node's proxy has answered for one route, by one task. Counts only grow, until the node's
+    """python module: dray.model
+
+    What a node's proxy has answered for one route, by one task. Counts only grow, until the node's
     daemon starts anew.
     """
 
@@ -707,7 +730,11 @@ Global___RouteRequests: _TypeAlias = RouteRequests  # noqa: Y015
 
 @_typing.final
 class EncryptionReport(_message.Message):
-    """The last step of `NetworkEncryption` that the node has tried, sent when it changes."""
+    """python module: dray.cluster.node_messages
+
+    The last step of `NetworkEncryption` that the node has tried, and what failed. Sent when it
+    changes.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -773,7 +800,10 @@ Global___FaultReport: _TypeAlias = FaultReport  # noqa: Y015
 
 @_typing.final
 class EvidenceReport(_message.Message):
-    """What the node's own probes found of others: on a change, within 50 ms."""
+    """What the node's own probes found about other nodes, complete or only what changed. Sent within 50
+    ms of a change.
+    python: required=is_complete
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -801,7 +831,9 @@ Global___EvidenceReport: _TypeAlias = EvidenceReport  # noqa: Y015
 
 @_typing.final
 class Pong(_message.Message):
-    """Answer to a ping, at once, from the same loop that supervises containers."""
+    """The response to a ping. Sent at once, from the same loop that supervises containers.
+    python: required=sequence
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -823,8 +855,9 @@ Global___Pong: _TypeAlias = Pong  # noqa: Y015
 
 @_typing.final
 class Goodbye(_message.Message):
-    """The node leaves. It then waits for the leader to end the stream, 2 s for a restart of it or
-    its machine.
+    """The node leaves. With SHUTDOWN it waits at most `drain_timeout_s` for its tasks to move. It then
+    waits for the leader to end the stream, 2 s for a restart of the daemon or the host.
+    python: required=kind
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -853,7 +886,9 @@ Global___Goodbye: _TypeAlias = Goodbye  # noqa: Y015
 
 @_typing.final
 class AssignmentResult(_message.Message):
-    """What became of an assignment."""
+    """Whether the node accepted an assignment, and the reason if not.
+    python: required=epoch,mod_revision,is_accepted
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -862,7 +897,9 @@ class AssignmentResult(_message.Message):
     IS_ACCEPTED_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
     mod_revision: _builtins.int
-    """Its store revision."""
+    """Its store revision.
+    python: type=StoreRevision
+    """
     is_accepted: _builtins.bool
     """It was persisted and is being carried out. False: it was refused, and the former one stands."""
     reason: _builtins.str
@@ -889,8 +926,8 @@ Global___AssignmentResult: _TypeAlias = AssignmentResult  # noqa: Y015
 
 @_typing.final
 class OrphanReport(_message.Message):
-    """Containers with this cluster's labels that no assignment explains, such as after a restore from a
-    backup. They are kept.
+    """All containers on the node that no assignment explains. They have this cluster's labels, appear
+    for example after a restore from a backup, and are kept.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -915,7 +952,12 @@ Global___OrphanReport: _TypeAlias = OrphanReport  # noqa: Y015
 
 @_typing.final
 class Orphan(_message.Message):
-    """One container that no assignment explains."""
+    """python module: dray.views.nodes
+    Defines API responses about nodes, gossip membership and rebalancing.
+
+    A container that belongs to no assignment: its task, slot and newest attempt.
+    python: required=task_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -949,7 +991,11 @@ Global___Orphan: _TypeAlias = Orphan  # noqa: Y015
 
 @_typing.final
 class VolumeReport(_message.Message):
-    """Named volumes on the node that belong to projects of the cluster."""
+    """python module: dray.cluster.node_messages
+
+    Named volumes of the cluster's projects on the node, complete or only what changed.
+    python: required=is_complete
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -983,8 +1029,9 @@ Global___VolumeReport: _TypeAlias = VolumeReport  # noqa: Y015
 
 @_typing.final
 class KeptVolumeReport(_message.Message):
-    """The cluster's volumes on the node, and the external ones that its tasks have had. Sent whole, on
-    each new stream and when it changes. Of each only `project`, `key` and `name` are set.
+    """The volumes that the node protects from `docker volume prune`, and those it has released. These
+    are the cluster's volumes on the node, and the external ones that its tasks have had. Sent whole,
+    on each new stream and when it changes. Of each only `project`, `key` and `name` are set.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1015,7 +1062,12 @@ Global___KeptVolumeReport: _TypeAlias = KeptVolumeReport  # noqa: Y015
 
 @_typing.final
 class NodeVolume(_message.Message):
-    """One named volume."""
+    """A named volume on the node; `key` is its key under `volumes:`, `name` is Docker's.
+
+    An anonymous volume has an `AnonymousVolumeKey`, and `used_unix_s`: the last start or exit with
+    it. It `is_dispensable` if it has no files, or if its slot now runs without it.
+    python: required=project,key,name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1061,8 +1113,10 @@ Global___NodeVolume: _TypeAlias = NodeVolume  # noqa: Y015
 
 @_typing.final
 class GrantRequest(_message.Message):
-    """Asks for the right to run singletons: every second while there are some here, and at once when one
-    comes or goes. The node counts a grant from when it sent this.
+    """Requests leases to run singleton tasks, for 10 s (`GRANT_S`) from when the node sent this. Sent
+    every second while it has such tasks, and at once when one is added or removed. If `is_complete`,
+    the leases of tasks that are not listed are released.
+    python: required=sequence,is_complete
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1095,7 +1149,9 @@ Global___GrantRequest: _TypeAlias = GrantRequest  # noqa: Y015
 
 @_typing.final
 class GrantClaim(_message.Message):
-    """One singleton's task that runs or is to start."""
+    """A lease claim for a singleton task that runs or is about to start.
+    python: required=task_id,slot
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1127,13 +1183,17 @@ Global___GrantClaim: _TypeAlias = GrantClaim  # noqa: Y015
 
 @_typing.final
 class SessionResponse(_message.Message):
-    """One message from the scheduler."""
+    """One message from the scheduler.
+    python: union=Down
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
     @_typing.final
     class Ping(_message.Message):
-        """Asks for a Pong."""
+        """Asks for a `Pong`.
+        python: required=sequence
+        """
 
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -1153,7 +1213,9 @@ class SessionResponse(_message.Message):
 
     @_typing.final
     class Resync(_message.Message):
-        """Asks for all reports again."""
+        """Asks for complete reports again.
+        python: required=reason
+        """
 
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -1176,6 +1238,7 @@ class SessionResponse(_message.Message):
         """Removes volumes of one project. Carried out once and never persisted: the leader says it again
         until the node has reported them gone (`VolumeReport`). The node removes those among them that
         it has made for this project of this cluster and that nothing uses, and keeps the others.
+        python: required=project
         """
 
         DESCRIPTOR: _descriptor.Descriptor
@@ -1226,7 +1289,10 @@ class SessionResponse(_message.Message):
 
     @_typing.final
     class Rejoin(_message.Message):
-        """Joins the cluster again, as `dray join` does, as soon as that scheduler answers."""
+        """Tells the node to rejoin its cluster, which is switching to certificates. It joins as `dray
+        join` does, as soon as that scheduler responds.
+        python: required=scheduler,token
+        """
 
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -1234,7 +1300,9 @@ class SessionResponse(_message.Message):
         TOKEN_FIELD_NUMBER: _builtins.int
         IS_MANAGER_FIELD_NUMBER: _builtins.int
         token: _builtins.str
-        """Lets the machine in, within an hour."""
+        """Lets the machine in, within an hour.
+        python: no_repr
+        """
         is_manager: _builtins.bool
         """The machine has a scheduler, and gets one again, with an etcd."""
         @_builtins.property
@@ -1256,7 +1324,7 @@ class SessionResponse(_message.Message):
 
     @_typing.final
     class RemoveOrphans(_message.Message):
-        """Accepts the loss of orphans."""
+        """Tells the node to remove these orphaned containers."""
 
         DESCRIPTOR: _descriptor.Descriptor
 
@@ -1406,8 +1474,9 @@ Global___SessionResponse: _TypeAlias = SessionResponse  # noqa: Y015
 
 @_typing.final
 class GrantReply(_message.Message):
-    """Which singletons may run for 10 s from when the request was sent, by the clock that goes on while
-    the machine sleeps (CLOCK_BOOTTIME).
+    """Which singletons may run for `GRANT_S + extension_s` from when the request was sent. `GRANT_S` is
+    10 s, by the clock that continues while the host sleeps (CLOCK_BOOTTIME).
+    python: required=sequence
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1440,7 +1509,9 @@ Global___GrantReply: _TypeAlias = GrantReply  # noqa: Y015
 
 @_typing.final
 class Grant(_message.Message):
-    """The answer to one claim."""
+    """The response to a lease claim: granted (0), or held by another task for at most `wait_s`.
+    python: required=task_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1466,7 +1537,9 @@ Global___Grant: _TypeAlias = Grant  # noqa: Y015
 
 @_typing.final
 class Welcome(_message.Message):
-    """The node is connected to the leader."""
+    """The node is connected to the leader.
+    python: required=cluster,config,scheduler_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1512,8 +1585,8 @@ Global___Welcome: _TypeAlias = Welcome  # noqa: Y015
 
 @_typing.final
 class IngressConfig(_message.Message):
-    """What the proxy of a node does. Whole each time; persisted with mode 0600, so that the proxy goes on
-    without a leader.
+    """The configuration of the node's proxy; always sent complete. Persisted with mode 0600, so that
+    the proxy keeps working without a leader.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1576,7 +1649,9 @@ Global___IngressConfig: _TypeAlias = IngressConfig  # noqa: Y015
 
 @_typing.final
 class IngressTarget(_message.Message):
-    """A route, and where it leads."""
+    """An ingress route and its target service.
+    python: required=service,vip,route
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1586,7 +1661,7 @@ class IngressTarget(_message.Message):
     WAIT_S_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
     vip: _builtins.str
-    """Its own address; empty: it has none."""
+    """Its virtual IP; empty: it has none."""
     wait_s: _builtins.int
     """How long a request waits for a container that accepts a connection, seconds, at most 300.
     0: 10.
@@ -1620,8 +1695,8 @@ Global___IngressTarget: _TypeAlias = IngressTarget  # noqa: Y015
 
 @_typing.final
 class IngressReport(_message.Message):
-    """The configuration that the node's proxy last accepted. Sent whole, on each new stream and when it
-    changes.
+    """The routes that the node's proxy last accepted, and why it rejects newer ones, if it does. Sent
+    complete, on each new stream and when it changes.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1650,7 +1725,9 @@ Global___IngressReport: _TypeAlias = IngressReport  # noqa: Y015
 
 @_typing.final
 class LoadedRoutes(_message.Message):
-    """The routes of one service in a proxy."""
+    """The routes of one service, by `IngressTarget.digest`; `error`: why the proxy rejects them.
+    python: required=service
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1682,7 +1759,12 @@ Global___LoadedRoutes: _TypeAlias = LoadedRoutes  # noqa: Y015
 
 @_typing.final
 class PortReport(_message.Message):
-    """The ports in the node's table as last written. Sent whole, on each new stream and when it changes."""
+    """python module: dray.cluster.port_reports
+    Defines how a node confirms the published ports of services to the leader.
+
+    The ports that a node publishes. They are those of its table as last written. Sent complete, on
+    each new stream and when it changes.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1712,7 +1794,9 @@ Global___PortReport: _TypeAlias = PortReport  # noqa: Y015
 
 @_typing.final
 class ServicePorts(_message.Message):
-    """The ports of one service in a node's table."""
+    """A service's ports in a node's table, by `digest_ports`, and those that it left out.
+    python: required=service
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1746,7 +1830,7 @@ Global___ServicePorts: _TypeAlias = ServicePorts  # noqa: Y015
 
 @_typing.final
 class PortRefusal(_message.Message):
-    """A port that a node cannot publish."""
+    """A port that a node cannot publish, such as "8080/tcp" or "[::1]:53/udp", and why."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1772,7 +1856,13 @@ Global___PortRefusal: _TypeAlias = PortRefusal  # noqa: Y015
 
 @_typing.final
 class IngressCertificate(_message.Message):
-    """A certificate that proxies show."""
+    """python module: dray.cluster.node_messages
+
+    A certificate chain for the proxies and its private key, as PEM.
+
+    It is served only for `host`, whatever other names it has. Older leaders leave that empty.
+    python: required=chain,private_key
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1782,7 +1872,9 @@ class IngressCertificate(_message.Message):
     chain: _builtins.bytes
     """Itself and those between it and its authority, PEM."""
     private_key: _builtins.bytes
-    """Its key, PEM."""
+    """Its key, PEM.
+    python: no_repr
+    """
     host: _builtins.str
     """The only host name to serve it for, whatever other names it has. Empty from older leaders."""
     def __init__(
@@ -1802,8 +1894,9 @@ Global___IngressCertificate: _TypeAlias = IngressCertificate  # noqa: Y015
 
 @_typing.final
 class NodeConfig(_message.Message):
-    """What a node should know about itself and the cluster. Whole each time: replaces what it knew;
-    persisted with mode 0600.
+    """What a node needs to know about itself and the cluster. Always sent complete; it replaces the
+    previous one, and is persisted with mode 0600.
+    python: required=record
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -1837,7 +1930,9 @@ class NodeConfig(_message.Message):
 
     @_builtins.property
     def removed_nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Nodes that an operator removed for good in the last 72 h, at most 1,000."""
+        """Nodes that an operator removed for good in the last 72 h, at most 1,000.
+        python: type=NodeId
+        """
 
     @_builtins.property
     def authorities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -1878,7 +1973,7 @@ Global___NodeConfig: _TypeAlias = NodeConfig  # noqa: Y015
 
 @_typing.final
 class NotLeader(_message.Message):
-    """Another scheduler leads."""
+    """This scheduler is not the leader; the stream closes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1908,7 +2003,9 @@ Global___NotLeader: _TypeAlias = NotLeader  # noqa: Y015
 
 @_typing.final
 class Refused(_message.Message):
-    """The node may not connect."""
+    """The node may not connect; the stream ends.
+    python: required=reason,message
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1938,7 +2035,10 @@ Global___Refused: _TypeAlias = Refused  # noqa: Y015
 
 @_typing.final
 class AssignmentPush(_message.Message):
-    """What the node should run, whole; the latest wins."""
+    """A node's complete assignment, and what its tasks' projects need; the latest wins. On the wire its
+    `specs` hold only the revisions that this stream has not carried yet.
+    python: required=assignment
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1971,7 +2071,7 @@ Global___AssignmentPush: _TypeAlias = AssignmentPush  # noqa: Y015
 
 @_typing.final
 class SpecPush(_message.Message):
-    """Revisions sent ahead, when they do not fit into 1 MiB together with the assignment."""
+    """Service revisions sent ahead of their assignment, when both do not fit into 1 MiB."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2035,7 +2135,9 @@ Global___GetContentRequest: _TypeAlias = GetContentRequest  # noqa: Y015
 
 @_typing.final
 class GetContentResponse(_message.Message):
-    """The content."""
+    """The content.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2097,7 +2199,9 @@ Global___CopyImageRequest: _TypeAlias = CopyImageRequest  # noqa: Y015
 
 @_typing.final
 class CopyImageResponse(_message.Message):
-    """A piece of the image; the stream's end with OK means that it is complete."""
+    """A piece of the image; the stream's end with OK means that it is complete.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2153,7 +2257,9 @@ Global___ReadMetricsRequest: _TypeAlias = ReadMetricsRequest  # noqa: Y015
 
 @_typing.final
 class ReadMetricsResponse(_message.Message):
-    """A piece of the response; the stream's end with OK means that it is complete."""
+    """A piece of the response; the stream's end with OK means that it is complete.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2179,7 +2285,7 @@ Global___ReadMetricsResponse: _TypeAlias = ReadMetricsResponse  # noqa: Y015
 
 @_typing.final
 class MetricsQuery(_message.Message):
-    """Asks for a node's metrics."""
+    """Asks for the node's Prometheus metrics."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2196,7 +2302,9 @@ Global___MetricsQuery: _TypeAlias = MetricsQuery  # noqa: Y015
 
 @_typing.final
 class OpenRelay(_message.Message):
-    """Asks the node to open a relay within 5 s."""
+    """Asks the node to open a relay stream for one operation, within 5 s. An unknown operation sets no
+    field.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2344,7 +2452,10 @@ Global___OpenRelay: _TypeAlias = OpenRelay  # noqa: Y015
 
 @_typing.final
 class PortQuery(_message.Message):
-    """Ports that a service is about to publish."""
+    """python module: dray.cluster.port_reports
+
+    Ports that a service is about to publish; each has a fixed number.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2368,7 +2479,12 @@ Global___PortQuery: _TypeAlias = PortQuery  # noqa: Y015
 
 @_typing.final
 class ProjectImageRequest(_message.Message):
-    """A tenant's request about images. It is a separate purpose so that older nodes refuse it."""
+    """python module: dray.cluster.node_messages
+
+    A tenant's request about the images of one project; exactly one of the three is set. It is a
+    separate purpose so that older nodes refuse it.
+    python: required=project
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2524,7 +2640,9 @@ Global___RelayRequest: _TypeAlias = RelayRequest  # noqa: Y015
 
 @_typing.final
 class RelayHello(_message.Message):
-    """Opens a relay."""
+    """Opens a relay.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2558,7 +2676,10 @@ Global___RelayHello: _TypeAlias = RelayHello  # noqa: Y015
 
 @_typing.final
 class LogLines(_message.Message):
-    """Log lines."""
+    """python module: dray.views.streams
+
+    Lines of one message.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2582,7 +2703,9 @@ Global___LogLines: _TypeAlias = LogLines  # noqa: Y015
 
 @_typing.final
 class RelayEnd(_message.Message):
-    """How a relay ended."""
+    """How a relay ended.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2614,7 +2737,9 @@ Global___RelayEnd: _TypeAlias = RelayEnd  # noqa: Y015
 
 @_typing.final
 class RelayResponse(_message.Message):
-    """One message to the node on a relay."""
+    """One message to the node on a relay.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2662,7 +2787,10 @@ Global___RelayResponse: _TypeAlias = RelayResponse  # noqa: Y015
 
 @_typing.final
 class MembersQuery(_message.Message):
-    """Asks what a node's gossip holds of all members."""
+    """python module: dray.cluster.node_messages
+
+    Asks for the node's view of all gossip members.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2679,7 +2807,10 @@ Global___MembersQuery: _TypeAlias = MembersQuery  # noqa: Y015
 
 @_typing.final
 class MembersAnswer(_message.Message):
-    """What a node's gossip holds of all members."""
+    """python module: dray.views.nodes
+
+    A node's gossip member list, at most 1,000 members per message.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2703,7 +2834,9 @@ Global___MembersAnswer: _TypeAlias = MembersAnswer  # noqa: Y015
 
 @_typing.final
 class Member(_message.Message):
-    """One member as one node sees it."""
+    """One member of gossip as one node sees it; `Member` in the contract.
+    python: name=GossipMember required=node_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2721,27 +2854,31 @@ class Member(_message.Message):
     FLAPS_FIELD_NUMBER: _builtins.int
     SINCE_S_FIELD_NUMBER: _builtins.int
     node_id: _builtins.bytes
-    """Node id."""
+    """Its id."""
     name: _builtins.str
-    """Name; empty: not known."""
+    """Its name; empty: not known."""
     life: _builtins.int
-    """Its life."""
+    """The boot number of its daemon."""
     incarnation: _builtins.int
     """Its incarnation."""
     state: _state_pb2.MemberState.ValueType
-    """What the node holds it to be."""
+    """Its membership state.
+    python: default=ALIVE
+    """
     seen: _state_pb2.ReachKind.ValueType
-    """What the node's own probes found last. Absent: it has not probed it yet."""
+    """What the node's own probes found last; absent: it has not probed it yet."""
     last_contact_s: _builtins.float
-    """Age of the last direct contact, seconds. Absent: never in this life."""
+    """Age of the last direct contact; absent: none since the daemon started."""
     heard: _state_pb2.MemberState.ValueType
-    """What others say of it, as the state that the newest rumour gives it."""
+    """Its state as reported by others; absent: no report."""
     heard_from: _builtins.bytes
-    """Who says so; empty: itself."""
+    """The reporter; empty: the member itself.
+    python: type=NodeId
+    """
     rtt_s: _builtins.float
     """Median round-trip time of the last probes, seconds. Absent: none answered."""
     flaps: _builtins.int
-    """How often it was taken for dead and came back, in this node's life."""
+    """How often it was declared dead and came back since this node's daemon started."""
     since_s: _builtins.float
     """How long its state has been the same, seconds."""
     @_builtins.property
@@ -2786,7 +2923,11 @@ Global___Member: _TypeAlias = Member  # noqa: Y015
 
 @_typing.final
 class StorageQuery(_message.Message):
-    """Asks which images and volumes a node's engine stores."""
+    """python module: dray.views.storage
+    Defines API messages that list, move, recover and remove the volumes and images of nodes.
+
+    Asks what a node's engine stores; with the sizes of volumes it takes longer.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2818,7 +2959,7 @@ class StorageAnswer(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     BUILD_CACHE_BYTES_FIELD_NUMBER: _builtins.int
     build_cache_bytes: _builtins.int
-    """Size of what is kept for the next build, bytes. Absent: not asked for, or not known."""
+    """Size of the build cache; absent: not requested, or unknown."""
     @_builtins.property
     def images(self) -> _containers.RepeatedCompositeFieldContainer[Global___StoredImage]:
         """Images, at most 1,000 a message; several messages for more."""
@@ -2846,7 +2987,9 @@ Global___StorageAnswer: _TypeAlias = StorageAnswer  # noqa: Y015
 
 @_typing.final
 class StoredImage(_message.Message):
-    """An image."""
+    """An image of a node's engine.
+    python: required=image_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2862,14 +3005,14 @@ class StoredImage(_message.Message):
     size_bytes: _builtins.int
     """Its size, with layers that other images have as well."""
     shared_bytes: _builtins.int
-    """Size of those layers. Absent: not asked for, or not known."""
+    """Size of those layers; absent: not asked for, or not known."""
     created_unix_s: _builtins.float
     """When it was built."""
     containers: _builtins.int
     """Containers that use it, running or not."""
     @_builtins.property
     def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Its names with tags: "nginx:1.29". None: a newer image has got them."""
+        """Its tags: "nginx:1.29". Empty: a dangling image."""
 
     @_builtins.property
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2898,7 +3041,9 @@ Global___StoredImage: _TypeAlias = StoredImage  # noqa: Y015
 
 @_typing.final
 class StoredVolume(_message.Message):
-    """A volume."""
+    """A volume of a node's engine.
+    python: required=name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2922,9 +3067,9 @@ class StoredVolume(_message.Message):
     key: _builtins.str
     """Its key under `volumes:` in the project's file."""
     created_unix_s: _builtins.float
-    """When it was made; 0: not known."""
+    """When it was created; 0: not known."""
     size_bytes: _builtins.int
-    """Size of its files. Absent: not asked for, or not known."""
+    """Size of its files; absent: not asked for, or not known."""
     generation: _builtins.int
     """Generation of this copy, from 1; the scheduler fills it in. 0: not known."""
     is_stale: _builtins.bool
@@ -2933,7 +3078,7 @@ class StoredVolume(_message.Message):
     """What is being done with it: "move: copying"; empty: nothing. The scheduler fills it in."""
     @_builtins.property
     def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Containers that mount it, running or not: "shop/web.1", or their names. At most 10."""
+        """Containers that mount it, running or not: "shop/web.1", or their names; at most 10."""
 
     @_builtins.property
     def mounted_by(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -2968,7 +3113,7 @@ Global___StoredVolume: _TypeAlias = StoredVolume  # noqa: Y015
 
 @_typing.final
 class StorageRemoval(_message.Message):
-    """What to remove from a node's engine. What a container uses stays."""
+    """What to remove from a node's engine; what a container uses stays."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -2976,7 +3121,7 @@ class StorageRemoval(_message.Message):
     VOLUMES_FIELD_NUMBER: _builtins.int
     BUILD_CACHE_FIELD_NUMBER: _builtins.int
     build_cache: _builtins.bool
-    """What is kept for the next build."""
+    """Also remove the build cache."""
     @_builtins.property
     def images(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Images, by names with tags or digests, or by ids. An image goes with its last name. At most
@@ -3004,7 +3149,7 @@ Global___StorageRemoval: _TypeAlias = StorageRemoval  # noqa: Y015
 
 @_typing.final
 class StorageRemoved(_message.Message):
-    """What became of one thing that was to be removed."""
+    """The outcome of removing one image or volume, or the build cache."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3012,11 +3157,11 @@ class StorageRemoved(_message.Message):
     PROBLEM_FIELD_NUMBER: _builtins.int
     FREED_BYTES_FIELD_NUMBER: _builtins.int
     name: _builtins.str
-    """Its name, as it was given; empty: what is kept for builds."""
+    """Its name, as it was given; empty: the build cache."""
     problem: _builtins.str
     """Why it stays; empty: it is gone."""
     freed_bytes: _builtins.int
-    """What became free, bytes; 0: not known."""
+    """What became free; 0: not known."""
     def __init__(
         self,
         *,
@@ -3034,7 +3179,12 @@ Global___StorageRemoved: _TypeAlias = StorageRemoved  # noqa: Y015
 
 @_typing.final
 class UsageQuery(_message.Message):
-    """Asks what a node has used in the last hour."""
+    """python module: dray.views.usage
+    Defines API messages for the last hour's resource usage of nodes and their slots.
+
+    Asks what a node used, and the slots of a project or service on it; empty: no slots. It covers
+    the last hour.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3060,7 +3210,7 @@ Global___UsageQuery: _TypeAlias = UsageQuery  # noqa: Y015
 
 @_typing.final
 class UsageHistory(_message.Message):
-    """What was used in the last hour."""
+    """The usage history of one node. It covers the last hour."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3071,11 +3221,13 @@ class UsageHistory(_message.Message):
     """Time between two values, seconds."""
     @_builtins.property
     def machine(self) -> Global___UsageSeries:
-        """The machine. Its traffic and connections are those of its slots."""
+        """The host; its traffic and connections are those of its slots.
+        python: default=empty
+        """
 
     @_builtins.property
     def slots(self) -> _containers.RepeatedCompositeFieldContainer[Global___SlotUsage]:
-        """Slots that the node ran in this time, at most 1,016."""
+        """The requested slots that the node ran in this time, at most 1,016."""
 
     def __init__(
         self,
@@ -3094,7 +3246,9 @@ Global___UsageHistory: _TypeAlias = UsageHistory  # noqa: Y015
 
 @_typing.final
 class SlotUsage(_message.Message):
-    """What one slot used on a node."""
+    """What a slot used on one node.
+    python: required=slot
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3106,7 +3260,9 @@ class SlotUsage(_message.Message):
 
     @_builtins.property
     def used(self) -> Global___UsageSeries:
-        """What it used."""
+        """What it used.
+        python: default=empty
+        """
 
     def __init__(
         self,
@@ -3124,7 +3280,9 @@ Global___SlotUsage: _TypeAlias = SlotUsage  # noqa: Y015
 
 @_typing.final
 class UsageSeries(_message.Message):
-    """Averages of equal times, the newest last; it ends now. All lists are equally long, at most 60."""
+    """Time series of averages over equal intervals up to now, newest last. All have the same length, at
+    most 60.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3139,7 +3297,7 @@ class UsageSeries(_message.Message):
 
     @_builtins.property
     def memory_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """Memory, bytes."""
+        """Memory."""
 
     @_builtins.property
     def received_bytes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
@@ -3172,7 +3330,11 @@ Global___UsageSeries: _TypeAlias = UsageSeries  # noqa: Y015
 
 @_typing.final
 class DnsQuery(_message.Message):
-    """Asks what a node's DNS answers."""
+    """python module: dray.views.streams
+
+    Asks what a node's DNS answers.
+    python: required=name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3187,7 +3349,7 @@ class DnsQuery(_message.Message):
     project: _builtins.str
     """Ask as a container of this project; empty: as the node itself."""
     service: _builtins.str
-    """… and of this service, whose networks decide what it may see; empty: all networks."""
+    """… and of this service, whose networks decide what it may see; empty: all."""
     def __init__(
         self,
         *,
@@ -3206,7 +3368,9 @@ Global___DnsQuery: _TypeAlias = DnsQuery  # noqa: Y015
 
 @_typing.final
 class DnsAnswer(_message.Message):
-    """What a node's DNS answers, and why."""
+    """What a node's DNS answers, and why.
+    python: required=name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3221,12 +3385,12 @@ class DnsAnswer(_message.Message):
     code: _builtins.str
     """"NOERROR", "NXDOMAIN", "SERVFAIL" …"""
     source: _builtins.str
-    """Where the answer comes from: "endpoints", "node", "upstream 192.0.2.1", "cache"."""
+    """Where the response comes from: "endpoints", "node", "upstream 192.0.2.1", "cache"."""
     is_last_resort: _builtins.bool
     """Nothing usable was left: the last running endpoints are served."""
     @_builtins.property
     def records(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Records in presentation form."""
+        """In presentation form."""
 
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___DnsEndpoint]:
@@ -3252,7 +3416,9 @@ Global___DnsAnswer: _TypeAlias = DnsAnswer  # noqa: Y015
 
 @_typing.final
 class DnsEndpoint(_message.Message):
-    """One endpoint that a DNS answer considered."""
+    """One endpoint that a DNS answer considered, its node, whether it is used, and why.
+    python: required=endpoint
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3294,8 +3460,9 @@ Global___DnsEndpoint: _TypeAlias = DnsEndpoint  # noqa: Y015
 
 @_typing.final
 class UpgradeOrder(_message.Message):
-    """One step of an upgrade. A node ignores an order that equals its last one, and any order while it
-    works; the leader repeats it.
+    """One step of an upgrade for one node, which carries it out once. A node ignores an order that
+    equals its last one, and any order while it works; the leader repeats it.
+    python: required=upgrade_id,step,version
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -3315,15 +3482,15 @@ class UpgradeOrder(_message.Message):
     version: _builtins.str
     """The release."""
     sha256: _builtins.str
-    """SHA-256 of its bundle for this node; empty: the release must be installed."""
+    """Of its bundle for this node; empty: the release must be installed."""
     size_bytes: _builtins.int
-    """Size of that bundle."""
+    """Of that bundle."""
     kept_version: _builtins.str
     """A release that must not be pruned."""
     timeout_s: _builtins.float
     """How long a restarted node daemon may take to become ready, seconds."""
     etcd_version: _builtins.str
-    """With ETCD: the version, "3.6.4"."""
+    """With `UpgradeStep.ETCD`: the version, "3.6.4"."""
     def __init__(
         self,
         *,

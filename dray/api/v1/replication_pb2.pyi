@@ -53,7 +53,11 @@ class _ReplicaActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Replica
     """Replaces the node's leases."""
 
 class ReplicaAction(_ReplicaAction, metaclass=_ReplicaActionEnumTypeWrapper):
-    """What a `ReplicaCommand` does."""
+    """python module: dray.cluster.replication
+    Defines the leader's commands for replicated volumes, and the leases that fence writers.
+
+    What a `ReplicaCommand` does.
+    """
 
 REPLICA_ACTION_UNSPECIFIED: ReplicaAction.ValueType  # 0
 """Refused."""
@@ -109,7 +113,9 @@ class WriteLease(_message.Message):
     IS_ACQUIRED_FIELD_NUMBER: _builtins.int
     IS_REVOKED_FIELD_NUMBER: _builtins.int
     secret: _builtins.bytes
-    """Random, 32 bytes. Identifies the lease and authenticates its datagrams."""
+    """Random, 32 bytes. Identifies the lease and authenticates its datagrams.
+    python: no_repr
+    """
     is_acquired: _builtins.bool
     """The volume's node has reported that it enforces the lease."""
     is_revoked: _builtins.bool
@@ -118,6 +124,7 @@ class WriteLease(_message.Message):
     def witnesses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The other nodes that renew it; half of them, rounded up, suffice. Without any, it never
         expires.
+        python: type=NodeId
         """
 
     def __init__(
@@ -166,7 +173,9 @@ Global___HeldLeases: _TypeAlias = HeldLeases  # noqa: Y015
 
 @_typing.final
 class WitnessAddress(_message.Message):
-    """Where a witness receives renewals."""
+    """Where a witness receives renewals.
+    python: required=node_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -278,7 +287,9 @@ Global___LeaseState: _TypeAlias = LeaseState  # noqa: Y015
 
 @_typing.final
 class ReplicaVolume(_message.Message):
-    """A volume that a command applies to."""
+    """A volume that a command applies to.
+    python: required=project,spec
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -310,7 +321,9 @@ Global___ReplicaVolume: _TypeAlias = ReplicaVolume  # noqa: Y015
 
 @_typing.final
 class ReplicaCommand(_message.Message):
-    """One step on a node's storage pool or leases. The node responds with a `ReplicaReport`."""
+    """One step on a node's storage pool or leases. The node responds with a `ReplicaReport`.
+    python: required=action
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

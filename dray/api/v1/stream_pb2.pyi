@@ -53,7 +53,13 @@ Global___LogStream: _TypeAlias = LogStream  # noqa: Y015
 
 @_typing.final
 class TaskTarget(_message.Message):
-    """Which running container is meant."""
+    """python module: dray.views.streams
+    Defines API messages for logs, exec, file copies, port forwarding and DNS diagnostics.
+
+    Selects a running container by task id, or by service and slot (0: the lowest running).
+
+    With `task_id`, only `project` is also used: a deployer must name the task's project.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -89,7 +95,9 @@ Global___TaskTarget: _TypeAlias = TaskTarget  # noqa: Y015
 
 @_typing.final
 class LogQuery(_message.Message):
-    """Which log lines are wanted."""
+    """A query for log lines.
+    python: required=project
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -111,25 +119,25 @@ class LogQuery(_message.Message):
     project: _builtins.str
     """Name of the project. Must be set."""
     tail: _builtins.int
-    """Last lines of each container to begin with, 0 to 100,000. Where those of a slot on a node have
-    fewer, its removed containers add the rest. Absent: all that are kept.
+    """Last lines of each container to begin with, 0 to 100,000; absent: all that are kept. Where
+    those of a slot on a node have fewer, its removed containers add the rest.
     """
     since_unix_s: _builtins.float
-    """Lines at or after this time only. Absent: no bound."""
+    """Lines at or after this time only; absent: no bound."""
     until_unix_s: _builtins.float
-    """Lines before this time only. Absent: no bound."""
+    """Lines before this time only; absent: no bound."""
     follow: _builtins.bool
     """Go on with new lines, and with tasks that replace those that end."""
     kept_since_unix_s: _builtins.float
-    """From schedulers to nodes: containers that ended before this time are of an earlier project with
-    the same name.
+    """Set by schedulers for nodes: containers that ended before this time belong to an earlier
+    project with the same name.
     """
     previous: _builtins.bool
     """Only the container of each slot that ended last; `follow` has no effect. Since wire_minor 10,
     as are the fields below.
     """
     revision: _builtins.int
-    """Only containers of this revision of the one service named. Absent: of all."""
+    """Only containers of this revision of the one service named; absent: of all."""
     grep: _builtins.str
     """Only lines that match this regular expression (RE2, at most 1,000 characters); `tail` counts
     matching lines. Empty: all.
@@ -146,17 +154,17 @@ class LogQuery(_message.Message):
 
     @_builtins.property
     def read_to(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogPosition]:
-        """How far earlier streams of the same query came, at most 65,536: what they brought is left out.
-        `tail` does not count for these attempts.
+        """Resume positions from earlier streams of the same query, at most 65,536 attempts. Lines up to
+        them are skipped, and `tail` does not apply to these attempts.
         """
 
     @_builtins.property
     def kept_revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
-        """From schedulers to nodes: earlier revisions whose tasks `revision` kept."""
+        """Set by schedulers for nodes: earlier revisions whose tasks `revision` kept."""
 
     @_builtins.property
     def attempts(self) -> _containers.RepeatedCompositeFieldContainer[Global___LogPosition]:
-        """From schedulers to nodes: only these attempts; their positions are ignored. Empty: all."""
+        """Set by schedulers for nodes: only these attempts, whose positions are ignored; empty: all."""
 
     def __init__(
         self,
@@ -202,7 +210,9 @@ Global___LogQuery: _TypeAlias = LogQuery  # noqa: Y015
 
 @_typing.final
 class LogPosition(_message.Message):
-    """How far the lines of one attempt were read."""
+    """The read position in the logs of one attempt.
+    python: required=task_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -236,7 +246,9 @@ Global___LogPosition: _TypeAlias = LogPosition  # noqa: Y015
 
 @_typing.final
 class LogLine(_message.Message):
-    """One line of a container's output."""
+    """One line of a container's output.
+    python: required=task_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -254,7 +266,7 @@ class LogLine(_message.Message):
     unix_ns: _builtins.int
     """When, by the node's clock, nanoseconds since 1970. Lines of one attempt never go back."""
     stream: Global___LogStream.ValueType
-    """Where it was written."""
+    """Where it was written; absent: not known."""
     line: _builtins.bytes
     """The line without its end, at most 64 KiB; longer ones come in parts. Any bytes, not always
     UTF-8.
@@ -286,7 +298,7 @@ Global___LogLine: _TypeAlias = LogLine  # noqa: Y015
 
 @_typing.final
 class LogNotice(_message.Message):
-    """Something that a reader of logs should know: that lines are missing and why."""
+    """A notice of missing lines, about a task, a node, or (with neither id) the whole query."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -316,7 +328,9 @@ Global___LogNotice: _TypeAlias = LogNotice  # noqa: Y015
 
 @_typing.final
 class ExecStart(_message.Message):
-    """Begins a command in a running container."""
+    """Begins a command in a running container.
+    python: required=target
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -332,7 +346,7 @@ class ExecStart(_message.Message):
     user: _builtins.str
     """User that runs it; empty: the container's."""
     working_dir: _builtins.str
-    """Folder to run it in; empty: the container's."""
+    """Directory to run it in; empty: the container's."""
     tty: _builtins.bool
     """Give it a terminal: stderr comes as stdout."""
     stdin: _builtins.bool
@@ -353,7 +367,7 @@ class ExecStart(_message.Message):
 
     @_builtins.property
     def size(self) -> Global___TerminalSize:
-        """Size of the terminal to begin with. Absent: 80 × 24."""
+        """Size of the terminal to begin with; absent: 80 × 24."""
 
     def __init__(
         self,
@@ -378,7 +392,9 @@ Global___ExecStart: _TypeAlias = ExecStart  # noqa: Y015
 
 @_typing.final
 class TerminalSize(_message.Message):
-    """Size of a terminal."""
+    """Size of a terminal, 1 to 10,000 each.
+    python: required=columns,rows
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -404,7 +420,7 @@ Global___TerminalSize: _TypeAlias = TerminalSize  # noqa: Y015
 
 @_typing.final
 class ExecInput(_message.Message):
-    """What goes to a command."""
+    """One input message of an exec: exactly one field is set."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -442,7 +458,7 @@ Global___ExecInput: _TypeAlias = ExecInput  # noqa: Y015
 
 @_typing.final
 class ExecOutput(_message.Message):
-    """What comes from a command."""
+    """One output message of an exec: exactly one field is set; `exit_code` comes last."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -480,6 +496,7 @@ Global___ExecOutput: _TypeAlias = ExecOutput  # noqa: Y015
 class CopyOptions(_message.Message):
     """What is copied into or out of a container. The content travels as a tar archive, in pieces of at
     most 64 KiB.
+    python: required=target
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -492,7 +509,7 @@ class CopyOptions(_message.Message):
     IS_EXACT_FIELD_NUMBER: _builtins.int
     IS_MANIFEST_FIELD_NUMBER: _builtins.int
     path: _builtins.str
-    """Absolute path in the container: the folder to unpack into, or what to pack."""
+    """Absolute path in the container: the directory to unpack into, or what to pack."""
     keep_owner: _builtins.bool
     """Keep owner and group of the archive."""
     follow_links: _builtins.bool
@@ -511,7 +528,7 @@ class CopyOptions(_message.Message):
 
     @_builtins.property
     def volume(self) -> Global___VolumeTarget:
-        """A volume, in place of a container. `path` is that in the volume."""
+        """A volume, instead of a container; `path` is that in the volume."""
 
     def __init__(
         self,
@@ -534,7 +551,9 @@ Global___CopyOptions: _TypeAlias = CopyOptions  # noqa: Y015
 
 @_typing.final
 class VolumeTarget(_message.Message):
-    """A volume of a node's engine, mounted or not."""
+    """A volume of a node's engine, mounted or not.
+    python: required=node,name
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -558,7 +577,7 @@ class VolumeTarget(_message.Message):
     """With `is_emptied`: refused if the volume exists. Since wire minor 8."""
     @_builtins.property
     def made(self) -> _spec_pb2.VolumeSpec:
-        """How to make it where there is none. Set by the scheduler, from the project."""
+        """The spec to create it from if it is missing; set by the scheduler, from the project."""
 
     def __init__(
         self,
@@ -580,7 +599,9 @@ Global___VolumeTarget: _TypeAlias = VolumeTarget  # noqa: Y015
 
 @_typing.final
 class PortTarget(_message.Message):
-    """A TCP port of a running container."""
+    """A TCP port that a program listens on in a running container, 1 to 65,535.
+    python: required=target,port
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -608,7 +629,12 @@ Global___PortTarget: _TypeAlias = PortTarget  # noqa: Y015
 
 @_typing.final
 class ImageIdentity(_message.Message):
-    """Which image an archive holds."""
+    """python module: dray.views.images
+    Defines API messages for uploading, pulling and inspecting images on nodes.
+
+    Which image an archive holds.
+    python: required=reference,image_id
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -676,7 +702,9 @@ Global___ImageLayers: _TypeAlias = ImageLayers  # noqa: Y015
 
 @_typing.final
 class ImageLookup(_message.Message):
-    """An image to look up, without pulling it."""
+    """An image to look up, without pulling it.
+    python: required=reference
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -692,7 +720,9 @@ class ImageLookup(_message.Message):
     platform: _builtins.str
     """"linux/arm64": a local image of another platform counts as missing. Empty: any."""
     auth: _builtins.bytes
-    """As `ImageFetch.auth`."""
+    """As `ImageFetch.auth`.
+    python: no_repr
+    """
     @_builtins.property
     def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a copy between nodes: the OCI chain ids of layers that the archive may omit, at most 512.
@@ -718,7 +748,7 @@ Global___ImageLookup: _TypeAlias = ImageLookup  # noqa: Y015
 
 @_typing.final
 class ImageQuery(_message.Message):
-    """Asks a node about images."""
+    """At most 100 images to look up in a node's engine, or with `in_registry` in their registry."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -746,7 +776,7 @@ Global___ImageQuery: _TypeAlias = ImageQuery  # noqa: Y015
 
 @_typing.final
 class ImageInfo(_message.Message):
-    """What a node found about one image."""
+    """The result of looking up one image."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -782,7 +812,9 @@ Global___ImageInfo: _TypeAlias = ImageInfo  # noqa: Y015
 
 @_typing.final
 class ImageFetch(_message.Message):
-    """An image that a node is to fetch from its registry, unless it has it."""
+    """An image that a node should pull, unless it already has it.
+    python: required=reference
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -796,6 +828,7 @@ class ImageFetch(_message.Message):
     auth: _builtins.bytes
     """How to log in to the registry: the JSON of one entry of Docker's `auths`, at most 64 KiB. Never
     in a log. Empty: without.
+    python: no_repr
     """
     def __init__(
         self,

@@ -41,26 +41,30 @@ class _GoodbyeKindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_GoodbyeKi
     GOODBYE_KIND_UNSPECIFIED: _GoodbyeKind.ValueType  # 0
     """Refused."""
     GOODBYE_KIND_RESTART: _GoodbyeKind.ValueType  # 1
-    """The daemon stops for a restart or an upgrade; its containers go on, nothing is moved."""
+    """The daemon restarts or is upgraded. Its containers keep running, and no task is moved."""
     GOODBYE_KIND_SHUTDOWN: _GoodbyeKind.ValueType  # 2
-    """The node is going away: its tasks are moved first, start-first."""
+    """The node leaves for good. Its tasks are moved first, start-first."""
     GOODBYE_KIND_REBOOT: _GoodbyeKind.ValueType  # 3
-    """The machine restarts: its containers have ended and go on when it is back. Nothing is moved
-    for 2 minutes.
+    """The host restarts. Its containers have stopped, and are started again afterwards. No task is
+    moved for 2 minutes.
     """
 
 class GoodbyeKind(_GoodbyeKind, metaclass=_GoodbyeKindEnumTypeWrapper):
-    """How a node leaves."""
+    """python module: dray.cluster.node_messages
+    Defines the messages between a node and the leader (`NodeService.Session`).
+
+    How a node leaves.
+    """
 
 GOODBYE_KIND_UNSPECIFIED: GoodbyeKind.ValueType  # 0
 """Refused."""
 GOODBYE_KIND_RESTART: GoodbyeKind.ValueType  # 1
-"""The daemon stops for a restart or an upgrade; its containers go on, nothing is moved."""
+"""The daemon restarts or is upgraded. Its containers keep running, and no task is moved."""
 GOODBYE_KIND_SHUTDOWN: GoodbyeKind.ValueType  # 2
-"""The node is going away: its tasks are moved first, start-first."""
+"""The node leaves for good. Its tasks are moved first, start-first."""
 GOODBYE_KIND_REBOOT: GoodbyeKind.ValueType  # 3
-"""The machine restarts: its containers have ended and go on when it is back. Nothing is moved
-for 2 minutes.
+"""The host restarts. Its containers have stopped, and are started again afterwards. No task is
+moved for 2 minutes.
 """
 Global___GoodbyeKind: _TypeAlias = GoodbyeKind  # noqa: Y015
 
@@ -164,8 +168,11 @@ Global___RequestHeader: _TypeAlias = RequestHeader  # noqa: Y015
 
 @_typing.final
 class ResponseHeader(_message.Message):
-    """Who answered, and from when. First field of every reply to users, and of the first message of
-    every reply stream.
+    """python module: dray.views.header
+    Defines the header of every API response: the cluster, scheduler and store revision.
+
+    Identifies the scheduler that responded and the store revision of the response. First field of
+    every response to users, and of the first message of every response stream.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -180,12 +187,13 @@ class ResponseHeader(_message.Message):
     cluster_id: _builtins.bytes
     """The cluster that answered."""
     generation: _builtins.int
-    """Its generation: how often it was restored from a backup, from 1. Store revisions of different
-    generations do not compare.
+    """How often it was restored from a backup, from 1. Store revisions of different generations do
+    not compare.
     """
     store_revision: _builtins.int
     """Store revision as of which the reply holds. A client drops what it remembers when this is
     lower than one that it has seen.
+    python: type=StoreRevision
     """
     scheduler_id: _builtins.bytes
     """The scheduler that answered."""
@@ -195,11 +203,11 @@ class ResponseHeader(_message.Message):
     """
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Things to tell the user that are no errors, one sentence each; at most 100."""
+        """Warnings for the user, one sentence each; at most 100."""
 
     @_builtins.property
     def scheduler_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Addresses of the running schedulers, "10.0.0.1:7400"; at most 16. From `wire_minor` 8 on."""
+        """Addresses of the running schedulers, "10.0.0.1:7400"; at most 16. Empty before `wire_minor` 8."""
 
     def __init__(
         self,
@@ -224,6 +232,7 @@ Global___ResponseHeader: _TypeAlias = ResponseHeader  # noqa: Y015
 class WriteOptions(_message.Message):
     """How a write is made safe to repeat and safe against others. Second field of every request that
     changes something.
+    python: skip
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -261,7 +270,9 @@ Global___WriteOptions: _TypeAlias = WriteOptions  # noqa: Y015
 
 @_typing.final
 class PageRequest(_message.Message):
-    """Which part of a list is asked for."""
+    """Which part of a list is asked for.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -291,6 +302,7 @@ Global___PageRequest: _TypeAlias = PageRequest  # noqa: Y015
 class ErrorDetail(_message.Message):
     """A piece of information that goes with a refused call, as the trailing metadata `dray-error-bin`.
     The gRPC status gives the kind.
+    python: skip
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -335,7 +347,9 @@ Global___ErrorDetail: _TypeAlias = ErrorDetail  # noqa: Y015
 
 @_typing.final
 class Address(_message.Message):
-    """An address at which a daemon listens."""
+    """An address at which a daemon listens.
+    python: skip
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -12,7 +12,7 @@ import grpc
 
 from dray.addresses import parse_host_port
 from dray.api.v1 import cluster_pb2, types_pb2
-from dray.cluster.upgrades import PROBLEM_CHARS_MAX
+from dray.cluster.upgrade_rules import PROBLEM_CHARS_MAX
 from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, FailedPrecondition, NotFound, NotLeader
 from dray.model import StoreRevision

@@ -10,7 +10,7 @@ from typing import Final
 
 from dray.addresses import parse_service_url
 from dray.clock import sleep_in_step
-from dray.cluster.upgrades import UPGRADE_WIRE_MINOR
+from dray.cluster.upgrade_rules import UPGRADE_WIRE_MINOR
 from dray.errors import DrayError
 from dray.model import EventKind, EventLevel, NodeRecord
 from dray.scheduler.commands.event_commit import commit_with_events

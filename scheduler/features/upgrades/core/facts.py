@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from dray.cluster.upgrades import UpgradeReport, UpgradeStep, format_names
+from dray.cluster.upgrade_rules import format_names
+from dray.cluster.upgrades import UpgradeReport, UpgradeStep
 from dray.names import NodeId
 from dray.views import NodeUpgradeState, Upgrade
 

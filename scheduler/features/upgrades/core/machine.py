@@ -10,16 +10,15 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.cluster.upgrades import (
+from dray.cluster.upgrade_rules import (
     LEASE_EXTENSION_S,
     LOG_TAIL_CHARS_MAX,
     PROBLEM_CHARS_MAX,
-    UpgradeOrder,
-    UpgradeStep,
     choose_batch,
     format_names,
     parse_release,
 )
+from dray.cluster.upgrades import UpgradeOrder, UpgradeStep
 from dray.names import NodeId
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts, EtcdFacts, NodeFacts
 from dray.views import NodeUpgradeState as State

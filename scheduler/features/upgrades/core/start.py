@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.bundle.manifest import is_release_version
-from dray.cluster.upgrades import (
+from dray.cluster.upgrade_rules import (
     BUNDLE_BYTES_MAX,
     DEFAULT_READY_TIMEOUT_S,
     format_names,

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cluster.upgrades import BUNDLE_BYTES_MAX, DEFAULT_READY_TIMEOUT_S
+from dray.cluster.upgrade_rules import BUNDLE_BYTES_MAX, DEFAULT_READY_TIMEOUT_S
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.scheduler.features.upgrades.core.facts import NodeFacts
 from dray.scheduler.features.upgrades.core.start import UpgradeRequest, start_upgrade

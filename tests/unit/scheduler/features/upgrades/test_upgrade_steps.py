@@ -6,7 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cluster.upgrades import LEASE_EXTENSION_S, UpgradeOrder, UpgradeReport, UpgradeStep
+from dray.cluster.upgrade_rules import LEASE_EXTENSION_S
+from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.scheduler.features.upgrades.core import machine
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts, EtcdFacts, NodeFacts
 from dray.scheduler.features.upgrades.core.machine import advance, list_orders

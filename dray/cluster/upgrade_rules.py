@@ -1,0 +1,54 @@
+"""Defines the limits and the order of upgrades, which the leader, nodes and the command share."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from typing import Final, Protocol, TypeVar
+
+UPGRADE_WIRE_MINOR: Final = 13  # first `wire_minor` of nodes that upgrade themselves
+BUNDLE_BYTES_MAX: Final = 1024**3
+# The way back must be complete before the tasks of a stalled node move, after 20 s.
+DEFAULT_READY_TIMEOUT_S: Final = 15.0
+LEASE_EXTENSION_S: Final = 30.0  # for a restart that times out, and the way back
+LOG_TAIL_CHARS_MAX: Final = 4_000
+PROBLEM_CHARS_MAX: Final = 300
+_BATCH_COUNT: Final = 10
+_NAMES_SHOWN_MAX: Final = 10
+
+
+class _Member(Protocol):
+    @property
+    def name(self) -> str: ...
+    @property
+    def is_manager(self) -> bool: ...
+    @property
+    def is_leader(self) -> bool: ...
+
+
+_MemberT = TypeVar("_MemberT", bound=_Member)
+
+
+def choose_batch(candidates: Sequence[_MemberT], worker_count: int) -> list[_MemberT]:
+    """Return the nodes that restart next: one manager, the leader last, or a tenth of the workers.
+
+    Args:
+        candidates: The nodes that still need the release.
+        worker_count: The number of all workers.
+    """
+    ordered = sorted(candidates, key=lambda node: (not node.is_manager, node.is_leader, node.name))
+    is_manager_left = bool(ordered) and ordered[0].is_manager
+    return ordered[: 1 if is_manager_left else max(1, math.ceil(worker_count / _BATCH_COUNT))]
+
+
+def parse_release(version: str) -> tuple[int, ...]:
+    """Return the numbers that a version begins with: "0.2.0.dev0+abc" is (0, 2, 0)."""
+    match = re.match(r"\d{1,9}(\.\d{1,9}){0,3}", version, re.ASCII)
+    return tuple(map(int, match[0].split("."))) if match else ()
+
+
+def format_names(names: Sequence[str]) -> str:
+    """Return the first few names, and the number of the others."""
+    others = len(names) - _NAMES_SHOWN_MAX
+    return ", ".join(names[:_NAMES_SHOWN_MAX]) + (f" and {others} more" if others > 0 else "")
