@@ -13,7 +13,7 @@ from dray.host.layout import HostLayout
 from dray.host.settings_files import read_environment_file
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.features.identity import clones
-from dray.node.session import identity_check
+from dray.node.session import channels
 
 if TYPE_CHECKING:
     from dray.node.commands.cleanup import NodeInstallation
@@ -94,7 +94,7 @@ def _current_boot_id(node: NodeInstallation) -> str:
 
 
 async def _ask_leader_for_original(node: NodeInstallation, managers: Sequence[HostPort]) -> str:
-    original = await identity_check.query_original_host(
+    original = await channels.query_original_host(
         tuple(dict.fromkeys((*managers, *node.schedulers))),
         None if node.tls is None else await asyncio.to_thread(node.tls.read),
         insecure=node.is_insecure,

@@ -139,6 +139,11 @@ class NodeSettings(DaemonSettings):
         "projects and services: restrict access to the port if it is not on loopback.",
     )
 
+    @property
+    def engine_socket(self) -> Path:
+        """The path of the Docker Engine's socket."""
+        return Path(self.docker_host.removeprefix("unix://"))
+
     @model_validator(mode="after")
     def _check_relations(self) -> Self:
         if not is_ip(self.advertise):

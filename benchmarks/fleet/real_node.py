@@ -19,6 +19,7 @@ from dray.machine.tools import run_tool
 from dray.names import DOCKER_NETWORK
 from dray.node import __main__ as node_main
 from dray.node import server
+from dray.node.daemon import node as components
 from dray.node.network import peer_paths
 from dray.node.network.core.observed import DockerNetwork
 from dray.node.network.linux import container_sockets
@@ -95,7 +96,7 @@ def replace_docker(engine: FakeEngine) -> Iterator[None]:
     """Replace the parts of the daemon that need real containers or real peers."""
     with (
         mock.patch.object(server, "PoolRuntime", return_value=FakeRuntime(engine)),
-        mock.patch.object(server, "DockerNetworkClient", BridgeNetworks),
+        mock.patch.object(components, "DockerNetworkClient", BridgeNetworks),
         # The containers have no sockets, and each read would walk the whole kernel's TCP table.
         mock.patch.object(container_sockets, "_read_tcp_tables", lambda pid: []),  # noqa: PT008
         mock.patch.object(peer_paths, "probe_peer_mtus", probe_real_peers),
@@ -111,7 +112,7 @@ def main(directory: Path, flags: list[str]) -> None:
 
     async def run_with_census(daemon: server.Server) -> None:
         def read_digest() -> int:
-            core = daemon._node and daemon._node._gossip._core
+            core = daemon._node and daemon._node.gossip._core
             return core.digest if core else 0
 
         await asyncio.gather(run_server(daemon), census.keep_written(directory, read_digest))

@@ -72,10 +72,6 @@ def measure_capacity() -> NodeCapacity:
     return compute_capacity(reading, compute_system_reserve(reading, None, None), 508, ())
 
 
-async def ignore(*_: object) -> None:
-    """Ignore a message."""
-
-
 class SimulatedNode:
     """Stands in for the agent and the reporter of a session."""
 
@@ -126,7 +122,7 @@ class SimulatedNode:
         )
         parts = SessionDependencies(
             *(self._disk, self, NullDiscovery(), self, faults, clock, rng, log),
-            *(lambda life: info, self._apply_config, lambda *_: None, ignore, lambda config: None),
+            *(lambda life: info, self._apply_config),
         )
         settings = SessionSettings(schedulers, certificate)
         session = Session(settings, parts, self._identity, self._disk.read_config())

@@ -125,7 +125,7 @@ def read_installation(variables: Mapping[str, str], file: Path) -> NodeInstallat
         is_insecure=settings.insecure,
         data_dir=settings.data_dir,
         run_dir=settings.run_dir,
-        engine_socket=Path(settings.docker_host.removeprefix("unix://")),
+        engine_socket=settings.engine_socket,
         pool=settings.pool,
     )
 

@@ -96,7 +96,7 @@ async def diagnose(settings: NodeSettings, out: TextIO) -> int:
             f"the node in {settings.data_dir} has no network yet",
             hint="name its data directory with --data, or run `dray node run` first",
         )
-    engine = DockerNetworkClient(Path(settings.docker_host.removeprefix("unix://")))
+    engine = DockerNetworkClient(settings.engine_socket)
     try:
         return print_problems(
             replace(await check_host(config, engine), access_problems=access), out

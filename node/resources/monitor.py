@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from dray.clock import Clock
+from dray.clock import Clock, sleep_in_step
 from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.model import FaultKind, NodeCapacity, NodeUsage, SlotKey, TaskUsage
@@ -39,8 +39,6 @@ from dray.node.resources.proc_files import (
 from dray.node.runtime.interface import EngineInfo, Runtime
 from dray.node.system.faults import FaultRegistry
 
-__all__ = ["LAG_THRESHOLD_S", "MEASURE_INTERVAL_S", "HostMonitor"]
-
 PORTS_PER_TASK_MAX: Final = 64  # listening ports reported of one task
 _PACKET_HEADER_BYTES: Final = 78  # of a packet without data: Ethernet, IPv4, TCP with usual options
 MEASURE_INTERVAL_S: Final = 5.0
@@ -53,6 +51,8 @@ LAG_THRESHOLD_S: Final = 1.0  # how late the event loop may run before it is a f
 LAG_FAULT_TTL_S: Final = 60.0
 INSPECT_CACHE_TTL_S: Final = 30.0  # the process id of a running container does not change
 _MEMORY_ROUNDING_BYTES: Final = 256 * 1024
+
+POLL_INTERVAL_S: Final = 1.0
 
 
 class HostMonitor:
@@ -233,6 +233,12 @@ class HostMonitor:
 
     # ---- engine, GPUs and event loop -------------------------------------------------------------
 
+    async def take_first_readings(self) -> None:
+        """Measure what the node's first Hello reports."""
+        await self.refresh_engine_info()
+        await self.scan_gpus_quickly()
+        await self.measure_host()
+
     async def refresh_engine_info(self) -> None:
         """Read the engine's description once, and report a fault if it is unreachable."""
         before = self.engine_info
@@ -367,3 +373,28 @@ def _compute_task_usage(task_id: TaskId, before: TaskReading | None, now: TaskRe
         pids=now.pids,
         connections_millis=connections_millis,
     )
+
+
+async def report_engine_changes(
+    engine: Callable[[], EngineInfo | None], reconnect: Callable[[], Awaitable[None]], clock: Clock
+) -> None:
+    """Open a new stream after each change, until cancelled: only its Hello describes the engine.
+
+    Args:
+        engine: Returns the engine as last seen; None: it has not responded yet.
+        reconnect: Opens a new stream.
+        clock: Measures time.
+    """
+    reported = _reported_fields(engine())
+    while True:
+        await sleep_in_step(clock, POLL_INTERVAL_S)
+        if (now := _reported_fields(engine())) != reported:
+            reported = now
+            await reconnect()
+
+
+def _reported_fields(engine: EngineInfo | None) -> object:
+    """Return the engine fields that a Hello reports."""
+    if engine is None:
+        return None
+    return (engine.version, engine.os, engine.architecture, engine.labels)

@@ -16,27 +16,16 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-import grpc
-
 from dray.addresses import HostPort, parse_host_port
-from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
+from dray.api.v1 import node_pb2, state_pb2
 from dray.errors import DrayError
 from dray.names import id_bytes, id_text
 from dray.node.guard.process import DEADLINES_FILE_NAME, STOP_GRACE_S
+from dray.node.session.channels import ask_schedulers
 from dray.node.settings import NodeSettings
 from dray.node.system.files import lock_directory, make_directory, read_file, write_file
-from dray.tls import Tls, client_channel
-
-__all__ = [
-    "ask_schedulers",
-    "get_directory",
-    "renew_before_start",
-    "renew_stored_leases",
-    "save_contacts",
-]
 
 CONTACTS_FILE_NAME: Final = "schedulers.json"
-RENEWAL_TIMEOUT_S: Final = 3.0  # longer than the leader takes to confirm that it leads
 REMAINING_MAX_S: Final = 9.0  # a lease with more left was just renewed, or extended by an upgrade
 REMAINING_MIN_S: Final = STOP_GRACE_S + 0.1  # with less, the container gets its stop signal anyway
 _BOOT_ID_FILE: Final = Path("/proc/sys/kernel/random/boot_id")  # `proc_files` imports too much
@@ -108,39 +97,6 @@ def _build_request(contacts: Any, tasks: Iterable[Any]) -> node_pb2.RenewGrantsR
         slot = state_pb2.SlotKey(project=project, service=service, slot=number)
         request.claims.add(task_id=id_bytes(task["task_id"]), slot=slot, is_held=True)
     return request
-
-
-async def ask_schedulers(
-    addresses: Iterable[HostPort],
-    request: node_pb2.RenewGrantsRequest,
-    tls: Tls | None,
-    *,
-    insecure: bool,
-    timeout_s: float = RENEWAL_TIMEOUT_S,
-) -> node_pb2.RenewGrantsResponse:
-    """Ask all schedulers at once; return the first response, or an empty one."""
-
-    async def ask(address: HostPort) -> node_pb2.RenewGrantsResponse:
-        channel = client_channel(address, tls, insecure=insecure, has_own_connection=True)
-        try:
-            stub = node_pb2_grpc.NodeServiceStub(channel)
-            return await stub.RenewGrants(request, timeout=timeout_s)
-        finally:
-            await channel.close(0.0)
-
-    calls = [asyncio.create_task(ask(address)) for address in addresses]
-    try:
-        for call in asyncio.as_completed(calls):
-            try:
-                return await call
-            except grpc.aio.AioRpcError as error:
-                if error.code() is grpc.StatusCode.UNIMPLEMENTED:  # only the stream can help
-                    break
-        return node_pb2.RenewGrantsResponse()
-    finally:
-        for task in calls:
-            task.cancel()
-        await asyncio.gather(*calls, return_exceptions=True)
 
 
 def _read_json(path: Path) -> Any:

@@ -10,28 +10,36 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+import os
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, Protocol
 
 from dray.clock import Clock, sleep_in_step
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.node_messages import (
     AttemptReports,
-    EncryptionReport,
     EvidenceReport,
     FaultReport,
     NodeVolume,
     OrphanReport,
     PullProgress,
-    RequestReport,
     Up,
     UsageReport,
     VolumeReport,
 )
-from dray.errors import DeadlineExceeded, Unavailable
-from dray.model import AttemptReport, NodeCapacity, NodeUsage, RouteRequests, TaskUsage
+from dray.errors import DeadlineExceeded, DrayError, Unavailable
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    NodeCapacity,
+    NodeUsage,
+    SlotKey,
+    TaskUsage,
+)
 from dray.names import TaskId
 from dray.node.agent.agent import Agent
+from dray.node.agent.core.task import TaskState
 from dray.node.interfaces import Discovery
 from dray.node.runtime import interface as runtime_interface
 from dray.node.runtime.core.volumes import (
@@ -41,26 +49,24 @@ from dray.node.runtime.core.volumes import (
     read_last_used_unix_s,
 )
 from dray.node.runtime.interface import Runtime, Volume
-from dray.node.session.volume_contents import AnonymousVolumeInspector
 from dray.node.system.faults import FaultRegistry
 from dray.views import Orphan
-
-__all__ = ["SendToLeader", "StatusReporter", "UsageSource", "to_pull_progress_message"]
 
 ATTEMPT_REPORT_DEBOUNCE_S: Final = (
     0.02  # after a message; changes within this time are the next one
 )
 PROBE_REPORT_DEBOUNCE_S: Final = 0.02
 USAGE_REPORT_INTERVAL_S: Final = 5.0
-REQUEST_REPORT_INTERVAL_S: Final = 2.0
 PULL_REPORT_INTERVAL_S: Final = 1.0
 VOLUME_REPORT_INTERVAL_S: Final = 60.0
 # Below the write lease, so that the loss which a failover states covers files that were not seen.
 EMPTY_VOLUME_POLL_INTERVAL_S: Final = 2.0
-ENCRYPTION_REPORT_INTERVAL_S: Final = 1.0
 
 SendToLeader = Callable[[Up], Awaitable[None]]
 """Sends one message to the leader."""
+ReportLoop = Callable[[SendToLeader], Coroutine[None, None, None]]
+
+ENTRIES_MAX: Final = 256  # a volume with more directories than this counts as having data
 
 
 class UsageSource(Protocol):
@@ -90,20 +96,14 @@ class StatusReporter:
         monitor: UsageSource,
         faults: FaultRegistry,
         clock: Clock,
-        requests: Callable[[], Sequence[RouteRequests]] = tuple,
-        build_encryption_report: Callable[[], Awaitable[EncryptionReport | None]] | None = None,
-        other_loops: Sequence[Callable[[SendToLeader], Coroutine[None, None, None]]] = (),
     ) -> None:
-        """Report on these components; `requests` returns the ingress proxy's counters."""
         self._agent = agent
         self._discovery = discovery
         self._runtime = runtime
         self._monitor = monitor
         self._faults = faults
         self._clock = clock
-        self._get_request_counts = requests
-        self._build_encryption_report = build_encryption_report
-        self._other_loops = other_loops
+        self.feature_loops: list[ReportLoop] = []
 
     async def run(self, send: SendToLeader) -> None:
         """Send everything, then what changes, until cancelled."""
@@ -113,16 +113,13 @@ class StatusReporter:
                 self._report_pull_progress,
                 self._report_orphans,
                 self._report_usage,
-                self._report_ingress_requests,
                 self._report_faults,
                 self._report_probe_results,
                 self._report_volumes,
-                self._agent.volume_keeping.send_reports,
-                self._report_encryption,
                 self._send_lease_requests,
-                *self._other_loops,
+                *self.feature_loops,
             ):
-                group.create_task(loop(send), name=loop.__name__)
+                group.create_task(loop(send), name="report")
 
     async def _report_attempts(self, send: SendToLeader) -> None:
         tasks = self._agent.tasks
@@ -200,31 +197,11 @@ class StatusReporter:
             tasks_sent, node_sent, capacity_sent = tasks, node, capacity
             await self._clock.sleep(USAGE_REPORT_INTERVAL_S)
 
-    async def _report_ingress_requests(self, send: SendToLeader) -> None:
-        sent: Sequence[RouteRequests] | None = None
-        while True:
-            current = self._get_request_counts()
-            known = set(map(id, sent or ()))  # a count that changes is another object
-            changed = tuple(counts for counts in current if id(counts) not in known)
-            if sent is None or changed:
-                await send(RequestReport(changed))
-            sent = current
-            await sleep_in_step(self._clock, REQUEST_REPORT_INTERVAL_S)
-
     async def _report_faults(self, send: SendToLeader) -> None:
         number = -1
         while True:
             number = await self._faults.changed.wait(number)
             await send(FaultReport(tuple(self._faults.list_faults())))
-
-    async def _report_encryption(self, send: SendToLeader) -> None:
-        sent = None
-        while self._build_encryption_report is not None:
-            report = await self._build_encryption_report()
-            if report is not None and report != sent:
-                await send(report)
-            sent = report
-            await sleep_in_step(self._clock, ENCRYPTION_REPORT_INTERVAL_S)
 
     async def _report_probe_results(self, send: SendToLeader) -> None:
         number = -1
@@ -295,3 +272,71 @@ def _to_node_volume(volume: Volume) -> NodeVolume:
         volume.created_unix_s,
         read_last_used_unix_s(volume),
     )
+
+
+def has_files(directory: str) -> bool:
+    """Return False only if a directory certainly has no regular file at any depth; blocks."""
+    pending, count = [directory], 0
+    try:
+        while pending:
+            with os.scandir(pending.pop()) as entries:
+                for entry in entries:
+                    count += 1
+                    if count > ENTRIES_MAX or entry.is_file(follow_symlinks=False):
+                        return True
+                    if entry.is_dir(follow_symlinks=False):
+                        pending.append(entry.path)
+    except OSError:
+        return True
+    return False
+
+
+class AnonymousVolumeInspector:
+    """Looks into the node's anonymous volumes. Whatever it cannot check counts as data.
+
+    Attributes:
+        empty: The directories of those without files, by name.
+    """
+
+    def __init__(
+        self, runtime: Runtime, list_slot_tasks: Callable[[SlotKey], Sequence[TaskState]]
+    ) -> None:
+        """Store the dependencies."""
+        self._runtime = runtime
+        self._list_slot_tasks = list_slot_tasks
+        self._directories: dict[str, str] = {}
+        self.empty: Mapping[str, str] = {}
+
+    async def list_dispensable(self, volumes: Iterable[NodeVolume]) -> set[str]:
+        """Return the names of those that have no files, or that their slot now runs without."""
+        slots = {
+            volume.name: SlotKey(volume.project, key.service, key.slot)
+            for volume in volumes
+            if (key := parse_anonymous_key(volume.key)) is not None
+        }
+        known = self._directories = {n: d for n, d in self._directories.items() if n in slots}
+        for name in slots.keys() - known.keys():
+            with contextlib.suppress(DrayError):
+                known[name] = await self._runtime.find_volume_directory(name)
+        self.empty = await asyncio.to_thread(_filter_empty, known) if known else {}
+        unused = [name for name, slot in slots.items() if await self._is_unused(name, slot)]
+        return {*self.empty, *unused}
+
+    async def has_new_files(self) -> bool:
+        """Return whether one of the empty volumes has got a file; the engine is not asked."""
+        return await asyncio.to_thread(_filter_empty, self.empty) != self.empty
+
+    async def _is_unused(self, name: str, slot: SlotKey) -> bool:
+        """Return whether a slot runs without a volume, such as that of an earlier image."""
+        tasks = [task for task in self._list_slot_tasks(slot) if not task.is_finished]
+        if len(tasks) != 1 or tasks[0].state is not AttemptState.RUNNING:
+            return False
+        try:  # the mounts of a container never change
+            container = await self._runtime.inspect(tasks[0].container_id, seen_within_s=3_600.0)
+        except DrayError:
+            return False
+        return container is not None and all(mount.name != name for mount in container.volumes)
+
+
+def _filter_empty(directories: Mapping[str, str]) -> dict[str, str]:
+    return {name: path for name, path in directories.items() if path and not has_files(path)}

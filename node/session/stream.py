@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import random
 import secrets
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -37,7 +37,6 @@ from dray.cluster.node_messages import (
     Pong,
     Refused,
     RefusedReason,
-    Rejoin,
     ReleaseVolumes,
     RemoveOrphans,
     RemoveVolumes,
@@ -46,7 +45,6 @@ from dray.cluster.node_messages import (
     Up,
     Welcome,
 )
-from dray.cluster.upgrades import UpgradeOrder
 from dray.convert import WIRE_MINOR, from_proto, to_proto
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER, NODE_TO_LEADER_CONVERTER
 from dray.daemon.log import Logger
@@ -71,11 +69,12 @@ from dray.node.agent.tasks.contents import Content
 from dray.node.certificate.files import CertificateStore
 from dray.node.interfaces import Discovery
 from dray.node.resources.core.clock_skew import ClockSkewEstimator
+from dray.node.session.channels import open_stub
 from dray.node.session.leader_failover import is_host_unresponsive, wait_for_next_leader
 from dray.node.session.reports import StatusReporter
 from dray.node.system.faults import FaultRegistry
 from dray.retry import Backoff
-from dray.tls import client_channel
+from dray.tls import Tls, client_channel
 from dray.utils.timeouts import cleanup_timeout
 
 __all__ = ["GOODBYE_TIMEOUT_S", "Session", "SessionDependencies", "SessionSettings"]
@@ -99,7 +98,10 @@ REFUSED_RETRY_DELAY_S: Final = 15.0
 RECONNECT_BACKOFF: Final = Backoff(first_s=0.25, max_s=5.0)
 
 _Value = TypeVar("_Value")
-OpenRelayCallback = Callable[[node_pb2.OpenRelay, "LeaderConnection"], None]
+
+
+async def _ignore(_: object) -> None:
+    """Ignore a message from the leader, as a node does that is only joining."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +121,18 @@ class SessionSettings:
     insecure: bool = False
     etcd_data_dir: Path | None = None
 
+    async def read_tls(self) -> Tls | None:
+        """Return the certificate for a new connection."""
+        return None if self.certificate is None else await self.certificate.read_async()
+
+    @contextlib.asynccontextmanager
+    async def open_stub(
+        self, address: HostPort
+    ) -> AsyncIterator[node_pb2_grpc.NodeServiceAsyncStub]:
+        """Yield a scheduler's stub on a connection of its own."""
+        async with open_stub(address, await self.read_tls(), insecure=self.insecure) as stub:
+            yield stub
+
 
 @dataclass(frozen=True, slots=True)
 class SessionDependencies:
@@ -134,14 +148,11 @@ class SessionDependencies:
     log: Logger
     build_node_info: Callable[[int], NodeInfo]
     """Returns the node's description for a Hello, given its boot number."""
-    on_config: Callable[[NodeConfig], Awaitable[None]]
+    on_config: Callable[[NodeConfig], Awaitable[None]] = _ignore
     """Called with each new configuration, before any assignment is accepted."""
-    open_relay: OpenRelayCallback
-    rejoin: Callable[[Rejoin], Awaitable[None]]
-    """Called when the cluster switches to mTLS; rejoins this node."""
-    on_ingress_config: Callable[[IngressConfig], None]
-    """Called with the ingress configuration for this node's proxy."""
-    on_upgrade_order: Callable[[UpgradeOrder], None] = lambda order: None
+    open_relay: Callable[[node_pb2.OpenRelay, HostPort], None] = lambda message, leader: None
+    on_message: Callable[[Down], Awaitable[None]] = _ignore
+    """Called with each message that is meant for a feature."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,6 +255,12 @@ class Session:
                 rounds = 1 + failures // len(addresses)
                 await self._parts.clock.sleep(RECONNECT_BACKOFF.delay_s(rounds, self._parts.rng))
 
+    def get_connection(self) -> LeaderConnection:
+        """Return the connection to the leader, or raise `Unavailable`."""
+        if self.connection is None:
+            raise Unavailable("the node is not connected to a leader")
+        return self.connection
+
     def list_scheduler_addresses(self) -> tuple[HostPort, ...]:
         """Return the schedulers of the command line, then those that a leader named."""
         known = self.config.schedulers if self.config is not None else ()
@@ -261,8 +278,7 @@ class Session:
 
     async def _connect(self, address: HostPort) -> _Disconnect:
         """Connect to one scheduler until its stream ends."""
-        certificate = self.settings.certificate
-        tls = None if certificate is None else await certificate.read_async()
+        tls = await self.settings.read_tls()
         channel = client_channel(address, tls, insecure=self.settings.insecure)
         try:
             return await self._handshake(address, channel)
@@ -376,7 +392,7 @@ class Session:
 
         The proxy's certificates and keys are dropped too.
         """
-        self._parts.on_ingress_config(IngressConfig())
+        await self._parts.on_message(IngressConfig())
         assigned = self._agent.assigned
         if assigned is not None and assigned.assignment.tasks:
             await self._agent.apply_assignment(replace(assigned.assignment, tasks=(), specs=()), ())
@@ -476,8 +492,7 @@ class Session:
                 if self._check_epoch(response) != epoch:
                     raise PeerMisbehaved("its epoch changed within a stream", retryable=True)
                 if is_relay:
-                    assert self.connection is not None
-                    self._parts.open_relay(response.open_relay, self.connection)
+                    self._parts.open_relay(response.open_relay, address)
                 await self._dispatch(message)
         finally:
             await _cancel_and_wait(failover)
@@ -485,8 +500,7 @@ class Session:
 
     async def _query_current_leader(self, address: HostPort) -> HostPort | None:
         """Report this node's probes of the leader to a scheduler; return the leader it names."""
-        certificate = self.settings.certificate
-        tls = None if certificate is None else await certificate.read_async()
+        tls = await self.settings.read_tls()
         channel = client_channel(address, tls, insecure=self.settings.insecure)
         try:
             call = node_pb2_grpc.NodeServiceStub(channel).Session()
@@ -549,14 +563,10 @@ class Session:
                 self._agent.volume_keeping.release(names)
             case GrantReply():
                 self._agent.singletons.apply_lease_reply(message)
-            case Rejoin():
-                await self._parts.rejoin(message)
-            case IngressConfig():
-                self._parts.on_ingress_config(message)
-            case UpgradeOrder():
-                self._parts.on_upgrade_order(message)
+            case None:
+                pass  # a relay, or a newer leader sent it
             case _:
-                pass  # a newer leader sent it
+                await self._parts.on_message(message)
 
     async def _on_assignment(self, message: AssignmentPush) -> None:
         assignment = message.assignment
@@ -679,10 +689,9 @@ class Session:
 
     async def fetch(self, project: str, ref: ContentRef) -> Content:
         """Return a piece of content from the leader."""
-        connection, cluster_id = self.connection, self.identity.cluster_id
-        if connection is None or cluster_id is None:
-            raise Unavailable("the node is not connected to a leader")
-        stub = node_pb2_grpc.NodeServiceStub(connection.channel)
+        stub = node_pb2_grpc.NodeServiceStub(self.get_connection().channel)
+        cluster_id = self.identity.cluster_id
+        assert cluster_id is not None, "it has a stream"
         request = node_pb2.GetContentRequest(
             cluster_id=id_bytes(cluster_id),
             node_id=id_bytes(self.identity.node_id),

@@ -1,8 +1,9 @@
-"""Lets the daemon's loops wait for changes."""
+"""Lets the daemon's loops wait for changes, and for the tasks that they cancel."""
 
 from __future__ import annotations
 
 import asyncio
+from typing import Any
 
 
 class ChangeSignal:
@@ -30,3 +31,11 @@ class ChangeSignal:
             finally:
                 self._waiters.discard(future)
         return self.version
+
+
+async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
+    """Cancel tasks and wait for their end, ignoring their results."""
+    started = [task for task in tasks if task is not None]
+    for task in started:
+        task.cancel()
+    await asyncio.gather(*started, return_exceptions=True)

@@ -19,7 +19,7 @@ from types import MappingProxyType
 
 from dray.clock import Clock
 from dray.daemon.log import Logger
-from dray.errors import DrayError
+from dray.errors import DrayError, NotFound
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -43,6 +43,7 @@ from dray.node.agent.core.task import (
 )
 from dray.node.agent.disk.disk_format import pack_task, pack_tasks
 from dray.node.system.signals import ChangeSignal
+from dray.views import TaskTarget
 
 _WRITE_DEBOUNCE_S = 0.01
 _WRITE_RETRY_INTERVAL_S = 1.0  # after a failed write
@@ -241,6 +242,34 @@ class TaskTable:
         self._rules_by_task.pop(task_id, None)
         self.orphan_ids -= {task_id}
         self.changed.notify()
+
+    def find_running(self, target: TaskTarget) -> TaskState:
+        """Return the running task that a target names.
+
+        Raises:
+            NotFound: None runs here.
+        """
+        states = [
+            state
+            for state in self.states.values()
+            if state.state in (AttemptState.RUNNING, AttemptState.STARTING, AttemptState.STOPPING)
+            and state.container_id
+        ]
+        if target.task_id:
+            matches = [state for state in states if state.task_id == target.task_id]
+            name = f"task {target.task_id}"
+        else:
+            name = f"{target.project}/{target.service}"
+            name += f".{target.slot}" if target.slot else ""
+            matches = [
+                state
+                for state in states
+                if (state.slot.project, state.slot.service) == (target.project, target.service)
+                and target.slot in (0, state.slot.slot)
+            ]
+        if not matches:
+            raise NotFound(f"no container of {name} runs on this node", hint="see `dray ps`")
+        return min(matches, key=lambda state: state.slot)
 
     def group_by_service(self) -> Mapping[ServiceKey, list[TaskState]]:
         """Return the tasks by service."""

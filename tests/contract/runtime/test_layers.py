@@ -9,9 +9,8 @@ from dataclasses import replace
 import pytest
 
 from dray.errors import InvalidRequest, NotFound
+from dray.node.features.images.transfers import export_image, receive_image
 from dray.node.runtime.project_images import ProjectImages
-from dray.node.session.image_queries import export_image
-from dray.node.session.image_upload import receive_image
 from dray.views import ImageIdentity, ImageLayers, ImageLookup
 from tests.contract.runtime.rig import Rig
 from tests.image_archives import build_image_files, compute_digests, pack, read_layers, stream

@@ -8,11 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.node.system.host_shutdown import (
-    HostShutdownKind,
-    detect_host_shutdown,
-    extend_stop_timeout,
-)
+from dray.node.system.systemd import HostShutdownKind, detect_host_shutdown, extend_stop_timeout
 
 
 @pytest.fixture

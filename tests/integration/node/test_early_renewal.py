@@ -18,7 +18,7 @@ from dray.daemon.log import get_logger
 from dray.model import Epoch, StoreRevision
 from dray.node.guard.guard import Guard, GuardedTask
 from dray.node.session import early_renewal
-from dray.node.session.fallback_renewal import renew_overdue_leases
+from dray.node.session.calls import renew_overdue_leases
 from dray.node.system.files import lock_directory
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.store.interface import Compare, CompareField

@@ -10,7 +10,7 @@ from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc, state_pb2
 from dray.convert import to_proto
 from dray.model import ClusterRecord, NodeCondition
-from dray.node.session.identity_check import query_original_host
+from dray.node.session.channels import query_original_host
 from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.features.cluster.core.nodes import remove_node
 from dray.scheduler.store.core import keys

@@ -8,7 +8,8 @@ import itertools
 import random
 import tarfile
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -41,12 +42,14 @@ from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.null_adapters import EmptyView, NullDiscovery, SingleDockerNetwork
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.certificate.files import CertificateStore
-from dray.node.dns.service import NodeDns
+from dray.node.features.images.feature import declare_images
+from dray.node.features.monitoring.feature import _serve_usage
+from dray.node.features.volumes.feature import _serve_copy_to
 from dray.node.resources.core.usage_history import UsageRecorder
 from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.runtime.interface import PullProgress as Progress
 from dray.node.session import relays as relay_module
-from dray.node.session.relays import RelayDependencies, RelayServer
+from dray.node.session.relays import RelayServer
 from dray.node.session.reports import StatusReporter
 from dray.node.session.stream import Session, SessionDependencies, SessionSettings
 from dray.node.system.faults import FaultRegistry
@@ -153,14 +156,12 @@ async def daemon(
             CAPACITY,
         )  # fmt: skip
 
-    async def ignore(_: object) -> None:
-        return None
-
-    dns = cast("NodeDns", None)
-    relay_parts = RelayDependencies(
-        agent, runtime, discovery, dns, UsageRecorder(), identity, clock, log
-    )
-    relays = RelayServer(relay_parts, certificate, insecure=False)
+    settings = SessionSettings(addresses, certificate)
+    relays = RelayServer(settings, replace(identity, cluster_id=CLUSTER_ID), clock, log)
+    monitor = SimpleNamespace(usage_recorder=UsageRecorder())
+    node = SimpleNamespace(agent=agent, runtime=runtime, host_monitor=monitor)
+    handlers = {**declare_images().relays, "copy_to": _serve_copy_to, "usage": _serve_usage}
+    relays.handlers = {purpose: partial(serve, node) for purpose, serve in handlers.items()}
     parts = SessionDependencies(
         disk,
         agent,
@@ -171,12 +172,9 @@ async def daemon(
         random.Random(1),
         log,
         info,
-        ignore,
-        relays.open,
-        ignore,
-        lambda _: None,
+        open_relay=relays.open,
     )
-    session = Session(SessionSettings(addresses, certificate), parts, identity, config)
+    session = Session(settings, parts, identity, config)
     tasks = [asyncio.create_task(each.run()) for each in (session, agent, relays)]
     try:
         yield Daemon(session, agent, faults)
@@ -406,7 +404,7 @@ async def test_a_removed_volume_is_reported_at_once(tmp_path, engine) -> None:
 async def test_a_copy_reaches_the_engine_when_it_is_complete(tmp_path, engine, monkeypatch) -> None:
     """The engine removes the old file first, so it must not see the start of an upload alone."""
     events = []
-    write_archive, receive = FakeRuntime.write_archive, relay_module._Relay._receive_archive
+    write_archive, receive = FakeRuntime.write_archive, relay_module.Relay.receive_archive
 
     async def write(*arguments):
         events.append("unpacking")
@@ -418,7 +416,7 @@ async def test_a_copy_reaches_the_engine_when_it_is_complete(tmp_path, engine, m
         events.append("received")
 
     monkeypatch.setattr(FakeRuntime, "write_archive", write)
-    monkeypatch.setattr(relay_module._Relay, "_receive_archive", archive)
+    monkeypatch.setattr(relay_module.Relay, "receive_archive", archive)
     entry = tarfile.TarInfo("note")
     entry.size = 3
     async with (

@@ -18,7 +18,7 @@ def test_every_scenario_exists() -> None:
 def test_the_daemon_still_has_what_a_real_node_replaces() -> None:
     """Patching fails if one of these parts was renamed."""
     with real_node.replace_docker(real_node.CountingEngine(Census(), 1)):
-        assert real_node.server.DockerNetworkClient is real_node.BridgeNetworks
+        assert real_node.components.DockerNetworkClient is real_node.BridgeNetworks
 
 
 def test_every_lost_node_has_as_many_witnesses_as_in_gossip() -> None:

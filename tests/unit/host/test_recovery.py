@@ -23,7 +23,7 @@ from dray.model import ClusterRecord, Epoch, NodeRecord
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import NodeConfig
 from dray.node.features.identity.clones import HostRecord, read_host_record, write_host_record
-from dray.node.session import identity_check
+from dray.node.session import channels
 from dray.views import EtcdStatus, GetStatusResponse, LeaderStatus
 from tests.builders import CLUSTER_ID, an_id, node_id
 
@@ -77,7 +77,7 @@ def test_a_copy_takes_over_only_when_the_original_is_gone(monkeypatch, tmp_path)
     async def ask(*_, **__):
         return responses.pop(0)
 
-    monkeypatch.setattr(identity_check, "query_original_host", ask)
+    monkeypatch.setattr(channels, "query_original_host", ask)
     with pytest.raises(FailedPrecondition, match="copy of node n1"):
         asyncio.run(clone_guard.refuse_if_clone(layout))
     with pytest.raises(FailedPrecondition, match=f"still runs at {ORIGINAL}"):

@@ -6,7 +6,7 @@ import contextlib
 from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.errors import Unavailable
-from dray.node.features.networking.reconciler import (
+from dray.node.features.networking.feature import (
     RECONCILE_INTERVAL_MIN_S,
     RETRY_INTERVAL_S,
     NetworkReconciler,

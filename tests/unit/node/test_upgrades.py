@@ -11,7 +11,7 @@ from dray.clock import SystemClock
 from dray.cluster.upgrades import UpgradeOrder, UpgradeStep
 from dray.daemon.log import get_logger
 from dray.machine.upgrade_job import UpgradeJob
-from dray.node.features.upgrades.upgrader import NodeUpgrader
+from dray.node.features.upgrades.feature import NodeUpgrader
 
 SWITCH = UpgradeOrder("1", UpgradeStep.SWITCH, "0.2.0")
 

@@ -15,6 +15,7 @@ from dray.errors import (
     ResourceExhausted,
     Unavailable,
 )
+from dray.node.features.images.transfers import prefetch_image
 from dray.node.runtime.interface import (
     PullProgress,
     PullResult,
@@ -22,7 +23,6 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
-from dray.node.session.image_fetch import prefetch_image
 from dray.views import ImageFetch
 from tests.fakes.engine import Call, FakeEngine
 from tests.fakes.runtime import FakeRuntime

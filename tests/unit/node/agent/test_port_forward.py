@@ -8,8 +8,8 @@ import socket
 import pytest
 
 from dray.errors import FailedPrecondition
+from dray.node.features.containers.port_forward import connect_to_container_port
 from dray.node.runtime.interface import Container, ContainerState
-from dray.node.session.port_forward import connect_to_container_port
 
 
 async def test_a_program_on_the_loopback_address_answers() -> None:

@@ -18,7 +18,7 @@ from dray.node.features.ingress.core.requests import (
     SAMPLING_THRESHOLD_PER_S,
     RequestCounter,
 )
-from dray.node.features.ingress.requests import AccessLogTailer
+from dray.node.features.ingress.feature import AccessLogTailer
 from tests.builders import task_id
 from tests.dns_world import World
 

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import replace
 
 from dray.clock import ManualClock
-from dray.node.resources.engine_changes import POLL_INTERVAL_S, report_engine_changes
+from dray.node.resources.monitor import POLL_INTERVAL_S, report_engine_changes
 from dray.node.runtime.interface import EngineInfo
 
 ENGINE = EngineInfo(

@@ -1,23 +1,39 @@
-"""Tails the ingress proxy's access log, which is on tmpfs and rotates at 1 MB, for metrics."""
+"""Keeps the node's proxy configured, and counts the requests in its access log."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Final
 
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.ingress import FOLDER, REQUESTS
+from dray.cluster.node_messages import IngressConfig, RequestReport
 from dray.model import FactView, RouteRequests, ServiceKey
 from dray.names import TaskId
+from dray.node.daemon.node import Feature, Node
 from dray.node.features.ingress.core.requests import RequestCounter
+from dray.node.features.ingress.proxy import ProxyConfigurator
+from dray.node.session.reports import SendToLeader
 
-__all__ = ["AccessLogTailer"]
-
+REQUEST_REPORT_INTERVAL_S: Final = 2.0
 READ_INTERVAL_S: Final = 1.0
 READ_CHUNK_BYTES: Final = 262_144
+
+
+def declare_ingress(node: Node, requests: AccessLogTailer) -> Feature:
+    """Return what the feature contributes to the daemon."""
+    settings = node.settings
+    proxy = ProxyConfigurator(
+        settings.run_dir, settings.data_dir, lambda: str(node.dns_address), node.clock, node.log
+    )
+    return Feature(
+        loops={"ingress": proxy.run, "requests": requests.run},
+        reports=(requests.send_reports, proxy.send_reports),
+        messages={IngressConfig: proxy.set_config},
+    )
 
 
 class AccessLogTailer:
@@ -41,6 +57,18 @@ class AccessLogTailer:
     def route_counts(self) -> tuple[RouteRequests, ...]:
         """Return all counts; may be called from any thread."""
         return self._counter.route_counts()
+
+    async def send_reports(self, send: SendToLeader) -> None:
+        """Send all counts, then those that change, until cancelled."""
+        sent: Sequence[RouteRequests] | None = None
+        while True:
+            current = self.route_counts()
+            known = set(map(id, sent or ()))  # a count that changes is another object
+            changed = tuple(counts for counts in current if id(counts) not in known)
+            if sent is None or changed:
+                await send(RequestReport(changed))
+            sent = current
+            await sleep_in_step(self._clock, REQUEST_REPORT_INTERVAL_S)
 
     async def run(self) -> None:
         """Read what is written from now on, until cancelled."""

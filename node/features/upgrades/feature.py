@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -15,9 +16,8 @@ from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition
 from dray.machine.upgrade_job import UpgradeJob
+from dray.node.daemon.node import Feature, Node
 from dray.node.system.signals import ChangeSignal
-
-__all__ = ["NodeUpgrader"]
 
 POLL_INTERVAL_S: Final = 0.2  # while a job runs
 IDLE_POLL_INTERVAL_S: Final = 60.0
@@ -109,3 +109,21 @@ class NodeUpgrader:
             await asyncio.to_thread(self._job.start, order, schedulers)
         except DrayError as error:
             self._refusal = replace(report, order=order, problem=str(error), log_tail="")
+
+
+def declare_upgrades(node: Node, upgrader: NodeUpgrader) -> Feature:
+    """Return what the feature contributes to the daemon."""
+
+    def is_ready() -> bool:
+        return node.agent.has_adopted_containers and node.session.connection is not None
+
+    def list_schedulers() -> tuple[HostPort, ...]:
+        connection = node.session.connection  # behind NAT, no other address may work
+        leader = () if connection is None else (connection.address,)
+        return tuple(dict.fromkeys((*leader, *node.session.list_scheduler_addresses())))
+
+    return Feature(
+        loops={"upgrades": partial(upgrader.run, is_ready, list_schedulers)},
+        reports=(upgrader.send_reports,),
+        messages={UpgradeOrder: upgrader.accept_order},
+    )

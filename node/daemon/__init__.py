@@ -1,0 +1,1 @@
+"""Builds the components that all features share, joins a cluster, and shuts the node down."""

@@ -1,0 +1,1 @@
+"""Gives users access to containers: logs, commands and forwarded ports."""

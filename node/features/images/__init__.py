@@ -1,0 +1,1 @@
+"""Serves the leader's requests about the engine's images and storage."""

@@ -1,0 +1,115 @@
+"""Calls the schedulers outside the stream: for images, metrics and overdue leases."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncGenerator, Sequence
+from typing import Any, Final
+
+import grpc
+
+from dray.api.v1 import node_pb2
+from dray.clock import Clock
+from dray.cluster.metrics import MetricsDocument
+from dray.cluster.node_messages import GrantClaim
+from dray.convert import to_proto
+from dray.errors import DrayError, NotFound, PermissionDenied, Unavailable, Unimplemented
+from dray.names import TaskId, id_bytes, id_text
+from dray.node.agent.singletons import OVERDUE_REMAINING_S, SingletonLeaseManager
+from dray.node.session.channels import ask_schedulers
+from dray.node.session.stream import Session
+
+COPY_TIMEOUT_S: Final = 3_600.0
+_NO_SOURCE_STATUS_CODES: Final = (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED)
+
+FETCH_TIMEOUT_S: Final = 25.0
+_ERROR_BY_STATUS: Final[dict[grpc.StatusCode, type[DrayError]]] = {
+    grpc.StatusCode.NOT_FOUND: NotFound,
+    grpc.StatusCode.PERMISSION_DENIED: PermissionDenied,
+    grpc.StatusCode.UNIMPLEMENTED: Unimplemented,
+}
+
+RETRY_INTERVAL_S: Final = 1.0  # earlier requests go on: a slow etcd may still complete one
+
+
+async def stream_peer_image(
+    session: Session, task_id: TaskId, held_chains: Sequence[str]
+) -> AsyncGenerator[bytes, None]:
+    """Yield the archive of a task's image, on a connection that delays no assignment.
+
+    Raises:
+        NotFound: No node has it, or the leader is of a release that copies none.
+        Unavailable: There is no leader, or the copy was interrupted.
+    """
+    address, identity = session.get_connection().address, session.identity
+    request = node_pb2.CopyImageRequest(
+        node_id=id_bytes(identity.node_id),
+        life=identity.life,
+        task_id=id_bytes(task_id),
+        held_chains=held_chains,
+    )
+    try:
+        async with session.settings.open_stub(address) as stub:
+            call: Any = stub.CopyImage(request, timeout=COPY_TIMEOUT_S)
+            while (response := await call.read()) is not grpc.aio.EOF:
+                yield response.archive
+    except grpc.aio.AioRpcError as error:
+        kind = NotFound if error.code() in _NO_SOURCE_STATUS_CODES else Unavailable
+        raise kind(str(error.details())) from error
+
+
+async def fetch_metrics(session: Session, task_id: TaskId, path: str) -> MetricsDocument:
+    """Return the document at a path, on a connection that delays no assignment.
+
+    Raises:
+        NotFound: There is no such path or node.
+        PermissionDenied: The task may not read metrics.
+        Unimplemented: The leader, or the node in the path, is of an older release.
+        Unavailable: There is no leader, or the node in the path does not respond.
+    """
+    address, identity = session.get_connection().address, session.identity
+    request = node_pb2.ReadMetricsRequest(
+        node_id=id_bytes(identity.node_id), life=identity.life, task_id=id_bytes(task_id), path=path
+    )
+    content_type, pieces = "", []
+    try:
+        async with session.settings.open_stub(address) as stub:
+            call: Any = stub.ReadMetrics(request, timeout=FETCH_TIMEOUT_S)
+            while (response := await call.read()) is not grpc.aio.EOF:
+                content_type = response.content_type
+                pieces.append(response.compressed)
+    except grpc.aio.AioRpcError as error:
+        raise _ERROR_BY_STATUS.get(error.code(), Unavailable)(str(error.details())) from error
+    return MetricsDocument(content_type, b"".join(pieces))
+
+
+async def renew_overdue_leases(
+    session: Session, singletons: SingletonLeaseManager, clock: Clock
+) -> None:
+    """Ask all managers for the leases that the stream has not renewed in time, until cancelled.
+
+    See `scheduler/nodes/deputy_leases.py`.
+    """
+
+    async def renew(claims: list[GrantClaim]) -> None:
+        identity, settings, sent_at_s = session.identity, session.settings, clock.boottime_s()
+        request = node_pb2.RenewGrantsRequest(
+            cluster_id=id_bytes(identity.cluster_id) if identity.cluster_id else b"",
+            node_id=id_bytes(identity.node_id),
+            claims=[to_proto(claim, node_pb2.GrantClaim) for claim in claims],
+            accepts_deputy=True,
+        )
+        addresses = session.list_scheduler_addresses()
+        with contextlib.suppress(DrayError):
+            tls = await settings.certificate.read_async() if settings.certificate else None
+            response = await ask_schedulers(
+                addresses, request, tls, insecure=settings.insecure, timeout_s=OVERDUE_REMAINING_S
+            )
+            task_ids = [TaskId(id_text(task_id)) for task_id in response.task_ids]
+            singletons.extend_leases(task_ids, sent_at_s + response.duration_s)
+
+    async with asyncio.TaskGroup() as group:
+        while True:
+            group.create_task(renew(await singletons.wait_for_overdue_claims()))
+            await clock.sleep(RETRY_INTERVAL_S)
