@@ -9,7 +9,7 @@ import os
 import random
 import secrets
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
@@ -25,32 +25,34 @@ from dray.daemon.heaps import trim_heaps
 from dray.daemon.log import Logger
 from dray.daemon.metrics_server import MetricsServer
 from dray.daemon.tasks import LoopSupervisor
-from dray.errors import DrayError, NotFound
+from dray.errors import DrayError
 from dray.machine.etcd_disk import full_etcd_disk
-from dray.model import ClusterRecord, ContentRef, ServiceKey
-from dray.names import RandomIds
+from dray.model import ClusterRecord
+from dray.names import RandomIds, SchedulerId
 from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.certificates import CertificateIssuer
 from dray.scheduler.access.etcd_certificates import EtcdCertificateSync, stop_etcd
 from dray.scheduler.access.secrets_keys import SecretsKeySync
 from dray.scheduler.api.managers import ManagerService, compare_generations
-from dray.scheduler.api.service import SERVICE_NAME, ClusterService
-from dray.scheduler.features.autoscaling.feature import ScalingLoop
-from dray.scheduler.features.cluster.network_encryption import run_encryption_changes
-from dray.scheduler.features.cluster_backups.feature import BackupConfig, DailyBackups
-from dray.scheduler.features.credentials.reencryption import reencrypt_secrets
-from dray.scheduler.features.images.cleanup import ImageCleanup
-from dray.scheduler.features.images.redundancy import ImageRedundancy
-from dray.scheduler.features.ingress.certificates import CertificateIssuer as IngressCertificates
-from dray.scheduler.features.ingress.certificates import IssuerDependencies
-from dray.scheduler.features.ingress.config_push import proxy_nodes, push_proxy_configs
-from dray.scheduler.features.ingress.dns_records import DnsRecords
+from dray.scheduler.api.service import SERVICE_NAME, add_cluster_service
+from dray.scheduler.application.feature import Application, Daemon, LeadingDaemon, Loops
+from dray.scheduler.commands.contents import build_content_reader
+from dray.scheduler.features.alerts.feature import ALERTS
+from dray.scheduler.features.autoscaling.feature import AUTOSCALING
+from dray.scheduler.features.cluster.feature import CLUSTER
+from dray.scheduler.features.cluster_backups.feature import (
+    CLUSTER_BACKUPS,
+)
+from dray.scheduler.features.containers.feature import CONTAINERS
+from dray.scheduler.features.credentials.feature import CREDENTIALS
+from dray.scheduler.features.images.feature import IMAGES
+from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.features.monitoring.feature import MonitoringService
-from dray.scheduler.features.rebalancing.loop import RebalancingLoop
-from dray.scheduler.features.rebalancing.on_scale_hook import OnScaleHook
-from dray.scheduler.features.sync.feature import run_syncs
-from dray.scheduler.features.sync.worker import SyncContext
-from dray.scheduler.features.upgrades.loop import UpgradeLoop
+from dray.scheduler.features.projects.feature import PROJECTS
+from dray.scheduler.features.rebalancing.feature import REBALANCING
+from dray.scheduler.features.sync.feature import SYNC
+from dray.scheduler.features.upgrades.feature import UPGRADES
+from dray.scheduler.features.volumes.feature import VOLUMES
 from dray.scheduler.leader.cleanup import run_cleanup_loop
 from dray.scheduler.leader.compaction import run_compaction_loop
 from dray.scheduler.leader.election.absent_managers import (
@@ -72,14 +74,12 @@ from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.successor_images import SuccessorImages
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
-from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.placement.columns import arrays
-from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core.codec import decode_as
-from dray.scheduler.store.core.keys import CA_KEY, content_key
-from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord
+from dray.scheduler.store.core.keys import CA_KEY
+from dray.scheduler.store.core.records import AuthorityRecord
 from dray.scheduler.store.core.sealing import NO_SEALER, Sealer, read_keys
 from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore, EtcdTimeouts
 from dray.scheduler.store.etcd.member_sync import (
@@ -89,7 +89,6 @@ from dray.scheduler.store.etcd.member_sync import (
 )
 from dray.scheduler.store.etcd.members import EtcdMembershipClient
 from dray.scheduler.store.etcd.space_recovery import run_space_recovery
-from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import (
     Tls,
@@ -99,10 +98,26 @@ from dray.tls import (
     read_authority,
     server,
 )
-from dray.views import RoundStatus, ServiceScaling
+from dray.views import RoundStatus
 
 __all__ = ["Server"]
 
+# Problems are found in this order; services come last, so that they crowd out no others.
+FEATURES: Final = (
+    CLUSTER,
+    CREDENTIALS,
+    CLUSTER_BACKUPS,
+    UPGRADES,
+    VOLUMES,
+    SYNC,
+    INGRESS,
+    IMAGES,
+    CONTAINERS,
+    AUTOSCALING,
+    REBALANCING,
+    ALERTS,
+    PROJECTS,
+)
 NODE_SERVICE_NAME: Final = "dray.api.v1.NodeService"
 STOP_GRACE_S: Final = 2.0  # for calls in flight when the scheduler stops
 STORE_RETRY_INTERVAL_S: Final = 1.0
@@ -143,7 +158,6 @@ class Server:
         self._started_unix_s = self._clock.unix_s()
         self._etcd_clients: weakref.WeakSet[EtcdStore] = weakref.WeakSet()
         self._etcd_tls: Tls | None = None  # the current client certificate for etcd
-        self._api: ClusterService | None = None  # once it is served
         self._generation_checker: GenerationChecker | None = None  # only with a managed etcd
 
     async def run(self) -> None:
@@ -169,8 +183,11 @@ class Server:
                 if is_ip(settings.advertise.host):
                     await wait_for_local_address(settings.advertise.host, self._clock, self._log)
                 self._generation_checker = self._new_generation_checker(parts, files, certificates)
-            serving = self._serve_grpc(parts, state_file, tls, certificates)
-            monitoring = await stack.enter_async_context(serving)
+            app = await self._build_application(parts, state_file, tls, certificates)
+            stack.push_async_callback(app.peers.close)
+            monitoring = MonitoringService(app, self._metrics, self._started_unix_s)
+            parts.nodes.read_metrics = monitoring.read
+            await stack.enter_async_context(self._serve_grpc(parts, app, tls))
             metrics = MetricsServer(monitoring.create_collector, settings.metrics_listen)
             await asyncio.to_thread(metrics.start)
             stack.callback(metrics.stop)
@@ -180,7 +197,7 @@ class Server:
                 address=str(settings.advertise),
                 version=__version__,
             )
-            await self._run_background_loops(parts, state_file, certificates)
+            await self._run_background_loops(parts, app)
 
     @property
     def _etcd_tls_files(self) -> TlsFiles | None:
@@ -246,7 +263,7 @@ class Server:
             snapshot=lambda: mirror.snapshot,
             wait_revision=mirror.wait_revision,
             leadership=leadership,
-            read_content=_content_reader(store, sealer),
+            read_content=build_content_reader(store, sealer),
             note_leader=LeaderHostFailureDetector(
                 election, mirror, self._clock
             ).record_probe_result,
@@ -335,11 +352,11 @@ class Server:
             )
         )
 
-    async def _campaign(self, parts: _Components) -> None:
+    async def _campaign(self, parts: _Components, app: Application) -> None:
         """Take part in elections, once it is known that no other manager has superseded this."""
         if self._generation_checker is not None:
             await self._generation_checker.first_check_done.wait()
-        await parts.election.run(lambda term: self._run_leader_term(parts, term))
+        await parts.election.run(lambda term: self._run_leader_term(parts, app, term))
 
     def _new_store_client(self, limits: EtcdTimeouts | None) -> EtcdStore:
         password = self._settings.etcd_password.get_secret_value()
@@ -357,18 +374,14 @@ class Server:
         self._etcd_clients.add(store)
         return store
 
-    @contextlib.asynccontextmanager
-    async def _serve_grpc(
+    async def _build_application(
         self,
         parts: _Components,
         state_file: StateFile,
         tls: Tls | None,
         certificates: CertificateIssuer | None,
-    ) -> AsyncIterator[MonitoringService]:
-        """Serve the API to users and nodes until the block exits; yield the source of metrics."""
+    ) -> Application:
         settings = self._settings
-        server_tls = tls if certificates is None else certificates.server_tls
-        bound = server(settings.listen, server_tls, insecure=settings.insecure)
         callers = Authenticator(
             lambda: parts.mirror.snapshot, has_authority=certificates is not None, clock=self._clock
         )
@@ -379,58 +392,57 @@ class Server:
 
         has_store = certificates is not None and certificates.has_managed_etcd
         runs_store = has_store and self._etcd_tls_files is not None
+        remote_urls = (str(url) for url in settings.etcd if not is_loopback(url.address.host))
+        fetch_status = partial(fetch_current_members_status, parts.store, settings.etcd[0].address)
+        can_write_key_file = await asyncio.to_thread(_is_directory_writable, settings.secrets_key)
         environment = ApiEnvironment(
-            state_file.scheduler_id,
-            __version__,
-            parts.store,
-            parts.mirror,
-            parts.leadership,
-            parts.nodes.relays,
-            self._clock,
-            self._log,
-            self._ids,
-            secrets.token_bytes,
-            parts.sealer,
-            settings.placement_rules,
-            full_etcd_disk,
-            callers,
-            certificates,
-            tuple(str(url) for url in settings.etcd if not is_loopback(url.address.host)),
-            await asyncio.to_thread(_is_directory_writable, settings.secrets_key),
-            self._remove_etcd_member if runs_store else None,
-            lambda: b"" if self._etcd_tls is None else self._etcd_tls.cert,
-            (lambda: fetch_current_members_status(parts.store, settings.etcd[0].address))
-            if runs_store
-            else None,
-            settings.data_dir,
+            scheduler_id=state_file.scheduler_id,
+            version=__version__,
+            store=parts.store,
+            mirror=parts.mirror,
+            leadership=parts.leadership,
+            relays=parts.nodes.relays,
+            clock=self._clock,
+            log=self._log,
+            ids=self._ids,
+            random_bytes=secrets.token_bytes,
+            sealer=parts.sealer,
+            placement_rules=settings.placement_rules,
+            host_if_etcd_disk_full=full_etcd_disk,
+            authenticator=callers,
+            certificates=certificates,
+            store_urls=tuple(remote_urls),
+            can_write_key_file=can_write_key_file,
+            remove_etcd_member=self._remove_etcd_member if runs_store else None,
+            etcd_client_chain=lambda: b"" if self._etcd_tls is None else self._etcd_tls.cert,
+            etcd_members_status=fetch_status if runs_store else None,
+            scratch_directory=settings.data_dir,
         )
-        api = ClusterService(environment, channel_to)
-        api.add_to(bound.server)
-        self._api = api
-        monitoring = MonitoringService(
-            environment, api.states, api.alerts.list_problems, self._metrics, self._started_unix_s
-        )
-        parts.nodes.read_metrics = monitoring.read
-        self._add_daemon_services(bound.server, parts, callers)
-        add_health_and_reflection(bound, (SERVICE_NAME, NODE_SERVICE_NAME))
-        await bound.server.start()
-        try:
-            yield monitoring
-        finally:
-            await bound.server.stop(STOP_GRACE_S)
-            await api.close()
+        return Application(environment, channel_to, FEATURES)
 
-    def _add_daemon_services(
-        self, grpc_server: grpc.aio.Server, parts: _Components, callers: Authenticator
-    ) -> None:
-        """Register the RPCs that nodes and other managers call."""
-        parts.nodes.add_to(grpc_server, callers)
+    @contextlib.asynccontextmanager
+    async def _serve_grpc(
+        self, parts: _Components, app: Application, tls: Tls | None
+    ) -> AsyncIterator[None]:
+        """Serve users, nodes and other managers until the block exits."""
+        certificates, callers = app.environment.certificates, app.environment.authenticator
+        assert callers is not None
+        server_tls = tls if certificates is None else certificates.server_tls
+        bound = server(self._settings.listen, server_tls, insecure=self._settings.insecure)
+        add_cluster_service(bound.server, app)
+        parts.nodes.add_to(bound.server, callers)
         if self._generation_checker is not None:
             ManagerService(
                 callers,
                 lambda: parts.mirror.snapshot.cluster,
                 self._generation_checker.handle_peer_generation,
-            ).add_to(grpc_server)
+            ).add_to(bound.server)
+        add_health_and_reflection(bound, (SERVICE_NAME, NODE_SERVICE_NAME))
+        await bound.server.start()
+        try:
+            yield
+        finally:
+            await bound.server.stop(STOP_GRACE_S)
 
     async def _remove_etcd_member(self, name: str) -> None:
         """Remove a node's etcd member, if it has one, unless that is the last member."""
@@ -442,28 +454,24 @@ class Server:
         finally:
             await members.close()
 
-    async def _run_background_loops(
-        self, parts: _Components, state_file: StateFile, certificates: CertificateIssuer | None
-    ) -> None:
+    async def _run_background_loops(self, parts: _Components, app: Application) -> None:
+        scheduler_id, certificates = app.environment.scheduler_id, app.environment.certificates
         supervisor = LoopSupervisor(clock=self._clock, rng=self._rng, log=self._log)
         supervisor.add("mirror", parts.mirror.run)
-        supervisor.add("election", lambda: self._campaign(parts))
+        supervisor.add("election", lambda: self._campaign(parts, app))
         if self._generation_checker is not None:
             supervisor.add("absent managers", self._generation_checker.run)
         supervisor.add(
             "leader watch",
             lambda: watch_leader(
                 parts.mirror,
-                state_file.scheduler_id,
+                scheduler_id,
                 parts.election.report_leader_dead,
                 self._clock,
             ),
         )
         supervisor.add("news", lambda: self._refresh_status(parts))
-        supervisor.add("etcd space", lambda: self._recover_etcd_space(parts, state_file))
-        self._add_webhooks(supervisor)
-        assert self._api is not None
-        supervisor.add("bundles", self._api.upgrades.sync_bundles)
+        supervisor.add("etcd space", lambda: self._recover_etcd_space(parts, scheduler_id))
         secrets_keys = parts.secrets_keys
         if secrets_keys is not None:
             supervisor.add("secrets keys", lambda: secrets_keys.run(parts.mirror, self._clock))
@@ -480,7 +488,7 @@ class Server:
             )
             certificate_sync = EtcdCertificateSync(
                 files,
-                state_file.scheduler_id,
+                scheduler_id,
                 parts.sealer,
                 parts.store,
                 self._set_etcd_tls,
@@ -490,45 +498,46 @@ class Server:
             supervisor.add(
                 "store identity", lambda: certificate_sync.run(parts.mirror, self._clock)
             )
-            if (backups := self._new_daily_backups(parts, state_file)) is not None:
-                supervisor.add("backups", backups.run)
+        daemon = Daemon(app, self._settings, self._metrics, parts.store)
+        _add_loops(supervisor, (feature.loops(daemon) for feature in FEATURES))
         await supervisor.run()
 
-    async def _recover_etcd_space(self, parts: _Components, state_file: StateFile) -> None:
+    async def _recover_etcd_space(self, parts: _Components, scheduler_id: SchedulerId) -> None:
         def is_responsible() -> bool:
             leader = parts.leadership.leader()
-            return leader is None or leader.scheduler_id == state_file.scheduler_id
+            return leader is None or leader.scheduler_id == scheduler_id
 
         await run_space_recovery(
             parts.store, is_responsible, clock=self._clock, rng=self._rng, log=self._log
         )
 
-    @property
-    def _backup_config(self) -> BackupConfig | None:
-        """The settings of backups; None if there is no key to encrypt them with."""
-        settings = self._settings
-        if settings.secrets_key is None:
-            return None
-        return BackupConfig(
-            settings.backup_dir, settings.backup_hour, settings.backup_keep, settings.secrets_key
-        )
-
-    def _new_daily_backups(self, parts: _Components, state_file: StateFile) -> DailyBackups | None:
-        """Build the daily backup loop; None if backups are disabled."""
-        if (plan := self._backup_config) is None or not plan.keep_count:
-            return None
-        return DailyBackups(
-            plan, state_file.scheduler_id, parts.store, parts.mirror, self._clock, self._log
-        )
-
-    async def _run_leader_term(self, parts: _Components, term: LeaderTerm) -> None:
+    async def _run_leader_term(
+        self, parts: _Components, app: Application, term: LeaderTerm
+    ) -> None:
         """Run the leader's loops until the term ends."""
         streams = parts.nodes.begin_term(term.epoch)
         parts.leadership.begin_term(streams)
         self._metrics.set_leading(True)
+        daemon = LeadingDaemon(
+            app, self._settings, self._metrics, parts.store, term, streams, parts.leadership
+        )
+        supervisor = LoopSupervisor(clock=self._clock, rng=self._rng, log=self._log)
+        _add_loops(supervisor, [self._list_scheduling_loops(parts, daemon)])
+        _add_loops(supervisor, (feature.leader_loops(daemon) for feature in FEATURES))
+        loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
+        try:
+            await supervisor.run()
+        finally:
+            await asyncio.wait({loading})
+            self._metrics.set_leading(False)
+            parts.leadership.end_term()
+            parts.nodes.end_term()
+            unfreeze_all()
 
-        assert self._api is not None
-        environment = self._api.syncs.environment
+    def _list_scheduling_loops(self, parts: _Components, daemon: LeadingDaemon) -> Loops:
+        """Return the leader's loops that belong to no feature."""
+        environment, term, streams = daemon.app.environment, daemon.term, daemon.streams
+        store, mirror, clock, log = parts.store, parts.mirror, self._clock, self._log
         successor_images = SuccessorImages(environment)
         current: SchedulingLoop | None = None
 
@@ -565,187 +574,20 @@ class Server:
             )
             return current
 
-        supervisor = LoopSupervisor(clock=self._clock, rng=self._rng, log=self._log)
-        supervisor.add("nodes", lambda: parts.nodes.run(streams))
-        supervisor.add("rounds", lambda: rounds().run())
-        supervisor.add("successor images", successor_images.run)
-        self._add_leases(supervisor, parts, term, streams)
-        supervisor.add("scaling", lambda: self._new_scaling_loop(parts, term).run())
-        self._add_rebalancing(supervisor, parts, term)
-        self._add_ingress(supervisor, parts, term, streams)
-        self._add_syncs(supervisor, term)
-        self._add_upgrades(supervisor, parts, term, streams)
-        for name, loop in self._api.volumes.begin_term(term.fence, term.epoch).items():
-            supervisor.add(name, loop)
-        supervisor.add("problems", partial(self._api.alerts.run, term.fence))
-        self._add_image_maintenance(supervisor, environment)
-        encryption = partial(run_encryption_changes, environment, streams.observations, term.fence)
-        supervisor.add("network encryption", encryption)
-        self._add_store_maintenance(supervisor, parts, term)
-        loading = asyncio.create_task(asyncio.to_thread(_import_numpy), name="load arrays")
-        try:
-            await supervisor.run()
-        finally:
-            await asyncio.wait({loading})
-            self._metrics.set_leading(False)
-            parts.leadership.end_term()
-            parts.nodes.end_term()
-            unfreeze_all()
-
-    def _add_leases(
-        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm, streams: NodeStreams
-    ) -> None:
-        """Add the loops that grant singleton leases, and hold the long lease of a sole manager."""
-        assert self._api is not None
-        store, mirror = parts.store, parts.mirror
-        sole_lease = SoleLease(term.epoch, parts.election, store, mirror, self._clock, self._log)
-        # An external etcd outlives this host, and a replacement would have to wait for the lease.
-        if self._api.syncs.environment.has_managed_etcd:
-            supervisor.add("sole lease", sole_lease.run)
+        sole_lease = SoleLease(term.epoch, parts.election, store, mirror, clock, log)
         grant = streams.lease_granter.run
-        supervisor.add("grants", partial(grant, store, term.fence, mirror, sole_lease.is_valid))
-
-    def _add_image_maintenance(
-        self, supervisor: LoopSupervisor, environment: ApiEnvironment
-    ) -> None:
-        """Add the leader's loops that remove unused images, and keep copies of used ones."""
-        cleanup = ImageCleanup(environment, self._settings.image_cleanup_percent)
-        supervisor.add("image clean-up", cleanup.run)
-        supervisor.add("image redundancy", ImageRedundancy(environment).run)
-
-    def _add_syncs(self, supervisor: LoopSupervisor, term: LeaderTerm) -> None:
-        """Add the leader's loop that deploys from git."""
-        assert self._api is not None
-        directory, hosts = self._settings.data_dir / "sync-repositories", self._settings.sync_hosts
-        context = SyncContext(self._api.syncs, term.fence, directory, hosts.split())
-        supervisor.add("syncs", lambda: run_syncs(context))
-
-    def _add_upgrades(
-        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm, streams: NodeStreams
-    ) -> None:
-        """Add the leader's loop that upgrades dray."""
-        assert self._api is not None
-        environment = self._api.syncs.environment
-        backups = self._backup_config if environment.has_managed_etcd else None
-        loop = UpgradeLoop(environment, streams, term.fence, parts.store.members, backups)
-        supervisor.add("upgrades", partial(self._api.upgrades.lead, loop))
-
-    def _add_webhooks(self, supervisor: LoopSupervisor) -> None:
-        """Add the server for the webhooks of syncs, if it has an address."""
-        if (address := self._settings.sync_webhook_listen) is not None:
-            from dray.scheduler.features.sync.webhooks import WebhookServer
-
-            assert self._api is not None
-            supervisor.add(
-                "webhooks", partial(WebhookServer(self._api.syncs.environment).run, address)
-            )
-
-    def _add_store_maintenance(
-        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm
-    ) -> None:
-        """Add the leader's store maintenance: compaction, clean-up and re-encryption."""
-        supervisor.add(
-            "compaction",
-            lambda: run_compaction_loop(
-                parts.store,
-                parts.mirror,
-                metrics=self._metrics,
-                clock=self._clock,
-                log=self._log,
+        return {
+            "nodes": partial(parts.nodes.run, streams),
+            "rounds": lambda: rounds().run(),
+            "successor images": successor_images.run,
+            # An external etcd outlives this host, and a replacement would wait for the long lease.
+            **({"sole lease": sole_lease.run} if environment.has_managed_etcd else {}),
+            "grants": partial(grant, store, term.fence, mirror, sole_lease.is_valid),
+            "compaction": partial(
+                run_compaction_loop, store, mirror, metrics=self._metrics, clock=clock, log=log
             ),
-        )
-        supervisor.add(
-            "clean-up",
-            lambda: run_cleanup_loop(parts.store, parts.mirror, clock=self._clock, log=self._log),
-        )
-        supervisor.add(
-            "resealing",
-            lambda: reencrypt_secrets(
-                parts.store, parts.mirror, parts.sealer, term.fence, self._clock, self._log
-            ),
-        )
-
-    def _add_rebalancing(
-        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm
-    ) -> None:
-        """Add the rebalancing loop and the `on_scale` cluster autoscaling hook."""
-        rebalancing = RebalancingLoop(
-            term.fence,
-            store=parts.store,
-            mirror=parts.mirror,
-            memory=parts.leadership.leader_state,
-            ids=self._ids,
-            rules=self._settings.placement_rules,
-            clock=self._clock,
-            log=self._log,
-        )
-        supervisor.add("rebalancing", rebalancing.run)
-        if not self._settings.on_scale:
-            return
-        hook = OnScaleHook(
-            self._settings.on_scale,
-            term.fence,
-            store=parts.store,
-            mirror=parts.mirror,
-            memory=parts.leadership.leader_state,
-            clock=self._clock,
-            log=self._log,
-        )
-        supervisor.add("on_scale", hook.run)
-
-    def _new_scaling_loop(self, parts: _Components, term: LeaderTerm) -> ScalingLoop:
-        """Build the service autoscaling loop for a leader term."""
-
-        def on_news(found: Mapping[ServiceKey, ServiceScaling]) -> None:
-            parts.leadership.publish_scaling_state(found)
-            self._metrics.observe_scaling(found)
-
-        return ScalingLoop(
-            term,
-            store=parts.store,
-            mirror=parts.mirror,
-            memory=parts.leadership.leader_state,
-            relays=parts.nodes.relays,
-            prometheus_hosts=self._settings.prometheus_hosts.split(),
-            on_news=on_news,
-            clock=self._clock,
-            log=self._log,
-        )
-
-    def _add_ingress(
-        self, supervisor: LoopSupervisor, parts: _Components, term: LeaderTerm, streams: NodeStreams
-    ) -> None:
-        """Add the leader's ingress loops: certificates and proxy configuration."""
-
-        def tasks() -> TaskIndex | None:
-            memory = parts.leadership.leader_state()
-            return None if memory is None else memory.tasks
-
-        def proxies() -> tuple[str, ...]:
-            infos = (
-                streams.observations.node_info(node_id) for node_id in sorted(proxy_nodes(tasks()))
-            )
-            return tuple(info.advertise_address for info in infos if info is not None)
-
-        dependencies = IssuerDependencies(
-            parts.store,
-            parts.mirror,
-            parts.sealer,
-            term.fence,
-            _content_reader(parts.store, parts.sealer),
-            proxies,
-            DnsRecords(self._settings.acme_dns, self._log),
-            self._clock,
-            self._log,
-            self._metrics.observe_certificates,
-        )
-        supervisor.add("ingress certificates", lambda: IngressCertificates(dependencies).run())
-        supervisor.add(
-            "ingress",
-            lambda: push_proxy_configs(
-                parts.mirror, streams, tasks, parts.sealer, self._clock, self._log
-            ),
-        )
+            "clean-up": partial(run_cleanup_loop, store, mirror, clock=clock, log=log),
+        }
 
     async def _refresh_status(self, parts: _Components) -> None:
         """Refresh the API's view of nodes, and the metrics, until cancelled."""
@@ -754,6 +596,12 @@ class Server:
             self._metrics.observe_nodes(parts.leadership.count_nodes_by_condition())
             self._metrics.set_revision(parts.mirror.revision)
             await sleep_in_step(self._clock, STATUS_REFRESH_INTERVAL_S)
+
+
+def _add_loops(supervisor: LoopSupervisor, groups: Iterable[Loops]) -> None:
+    for loops in groups:
+        for name, loop in loops.items():
+            supervisor.add(name, loop)
 
 
 def _import_numpy() -> None:
@@ -776,20 +624,6 @@ async def _read_sealer(path: Path | None) -> Sealer:
     if path is None:
         return NO_SEALER
     return Sealer(await asyncio.to_thread(read_keys, path), secrets.token_bytes)
-
-
-def _content_reader(
-    store: Store, sealer: Sealer
-) -> Callable[[str, ContentRef], Awaitable[ContentRecord]]:
-    """Return a function that reads configs, secrets and credentials for nodes."""
-
-    async def read(project: str, ref: ContentRef) -> ContentRecord:
-        item = (await store.get(content_key(project, ref.kind, ref.key, ref.digest))).item
-        if item is None:
-            raise NotFound(f"the content of {ref.key} in {project} is no longer kept")
-        return sealer.unseal(decode_as(item, ContentRecord))
-
-    return read
 
 
 async def _read_tls(files: TlsFiles | None) -> Tls | None:

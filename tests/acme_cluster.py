@@ -15,7 +15,7 @@ from dray.cluster.ingress import IMAGE, Acme, proxy_project
 from dray.daemon.log import get_logger
 from dray.model import IngressRoute, ServiceExtensions, StoreRevision
 from dray.scheduler.features.ingress import challenge_probe
-from dray.scheduler.features.ingress.certificates import CertificateIssuer, IssuerDependencies
+from dray.scheduler.features.ingress.certificates import CertificateLoop, IssuerDependencies
 from dray.scheduler.features.ingress.dns_records import DnsRecords
 from dray.scheduler.features.ingress.pem import jwk_thumbprint, load_private_key
 from dray.scheduler.metrics import Metrics
@@ -130,7 +130,7 @@ class AcmeCluster:
             log,
             self.metrics.observe_certificates,
         )
-        self._leader = asyncio.create_task(CertificateIssuer(dependencies).run())
+        self._leader = asyncio.create_task(CertificateLoop(dependencies).run())
 
     async def stop_leader(self) -> None:
         """End the certificate loop, as the end of a leader's term does."""

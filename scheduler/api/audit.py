@@ -22,6 +22,7 @@ _PATHS_BY_FIELD: Final = {
     "node": ("node", "node_name", "options.volume.node"),
     "volume": ("volume", "options.volume.name"),
     "image": ("image.reference",),
+    "sha256": ("bundle.sha256",),
     "account": ("user", "user.name"),
 }
 _LIST_PATH_BY_FIELD: Final = {

@@ -3,8 +3,6 @@
 The scheduler that authenticated the caller does this last, so it also covers responses from the
 leader, later pages of a list, and the stored response of a repeated write. The rules are by message
 type, and so hold for every RPC that returns that type.
-
-A hash lets its reader guess the password offline.
 """
 
 from __future__ import annotations
@@ -16,12 +14,12 @@ from typing import Any, Final
 
 from google.protobuf.message import Message
 
-from dray.errors import DrayError, NotFound
+from dray.errors import DrayError
 from dray.images import full_name
 from dray.model import EventKind
-from dray.names import id_text
 from dray.scheduler.access.core.permissions import Caller, may_change
 from dray.scheduler.access.core.visibility import TenantScope
+from dray.scheduler.application.rpc import Rpc
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role
 
@@ -46,8 +44,6 @@ _PROJECT_BY_TYPE: Final[Mapping[str, Callable[[Any], str]]] = {
 }
 # Fields for the cluster's operators, which can mention any project.
 _OPERATOR_FIELDS_BY_TYPE: Final[Mapping[str, tuple[str, ...]]] = {
-    "GetStatusResponse": ("problems", "orphans", "last_round", "upgrade"),
-    "GetNodeResponse": ("replicated_volumes",),
     "BackupTarget": ("spec", "volume_count", "cluster_backups", "problem"),
     "StorageAnswer": ("build_cache_bytes",),
     "StoredImage": ("containers", "shared_bytes"),
@@ -78,20 +74,21 @@ _HIDDEN: Final = "hidden"  # not a valid hash, so applying such a spec is refuse
 _ROUTE_TYPE: Final = "IngressRoute"
 
 
-def filter_response(response: Any, caller: Caller, snapshot: Snapshot) -> None:
+def filter_response(rpc: Rpc, response: Any, caller: Caller, snapshot: Snapshot) -> None:
     """Edit a response in place, so that it has only what the caller may see.
 
     Raises:
-        NotFound: It is a task that the caller may not see.
+        DrayError: The caller may see none of it.
     """
-    hide_password_hashes(response, caller)
+    _hide_password_hashes(response, caller)
     user = caller.user
     if user is None or user.role is not Role.TENANT:
         return
     scope = TenantScope(user, snapshot)
-    # The only request that names an object without its project, which `authorize` would check.
-    if response.DESCRIPTOR.name == "GetTaskResponse" and not _is_visible(response.task, scope):
-        raise NotFound(f"there is no task {id_text(response.task.task_id)}", hint="see `dray ps`")
+    if rpc.check_tenant is not None:
+        rpc.check_tenant(response, scope)
+    for name in rpc.operator_fields:
+        response.ClearField(name)
     _filter_message(response, scope)
 
 
@@ -164,8 +161,8 @@ def _hide_image_names(images: Iterable[Any], scope: TenantScope) -> None:
             names[:] = [name for name in names if full_name(name) in scope.images]
 
 
-def hide_password_hashes(response: Any, caller: Caller) -> None:
-    """Edit a response in place."""
+def _hide_password_hashes(response: Any, caller: Caller) -> None:
+    """Hide routes' hashes from callers who may not change them: a hash can be cracked offline."""
     user = caller.user
     is_read_only = caller.task_access is not None and caller.task_access.is_read_only
     if user is None or (user.role is Role.ADMIN and not is_read_only):

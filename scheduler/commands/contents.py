@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 
-from dray.model import ContentKind, ProjectSpec, StoreRevision
+from dray.errors import NotFound
+from dray.model import ContentKind, ContentRef, ProjectSpec, StoreRevision
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.rules.contents import StoredContents
 from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import content_key
 from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
-from dray.scheduler.store.interface import Put, Txn
+from dray.scheduler.store.core.sealing import Sealer
+from dray.scheduler.store.interface import Put, Store, Txn
 from dray.views import SecretTime
 
 __all__ = ["ProjectContentStore"]
@@ -83,3 +85,17 @@ class ProjectContentStore:
     async def _read_and_decrypt(self, key: str) -> ContentRecord | None:
         item = (await self._environment.store.get(key)).item
         return self._environment.sealer.unseal(decode_as(item, ContentRecord)) if item else None
+
+
+def build_content_reader(
+    store: Store, sealer: Sealer
+) -> Callable[[str, ContentRef], Awaitable[ContentRecord]]:
+    """Return a function that reads configs, secrets and credentials for nodes."""
+
+    async def read(project: str, ref: ContentRef) -> ContentRecord:
+        item = (await store.get(content_key(project, ref.kind, ref.key, ref.digest))).item
+        if item is None:
+            raise NotFound(f"the content of {ref.key} in {project} is no longer kept")
+        return sealer.unseal(decode_as(item, ContentRecord))
+
+    return read

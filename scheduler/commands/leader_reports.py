@@ -14,10 +14,11 @@ from typing import Any, Final
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import DrayError
-from dray.scheduler.api.calls import RpcMiddleware, project_of_request
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.state.core.lookup import project_of_request
+from dray.scheduler.state.peers import Peers
 from dray.views import ListTasksResponse
 
 __all__ = ["with_leader_reports"]
@@ -33,9 +34,7 @@ _REVISION_CREATING_REQUESTS: Final = (
 )
 
 
-async def with_leader_reports(
-    calls: RpcMiddleware, state: ClusterState, request: Any
-) -> ClusterState:
+async def with_leader_reports(peers: Peers, state: ClusterState, request: Any) -> ClusterState:
     """Return `state` with the reports of the request's project, if the write needs them."""
     if state.leader_state is not None or not isinstance(request, _REVISION_CREATING_REQUESTS):
         return state
@@ -49,7 +48,7 @@ async def with_leader_reports(
         return state
     query = cluster_pb2.ListTasksRequest(header=request.header, project=project)
     with contextlib.suppress(DrayError):
-        message = await calls.call_leader("ListTasks", query, LEADER_QUERY_TIMEOUT_S)
+        message = await peers.call_leader("ListTasks", query, LEADER_QUERY_TIMEOUT_S)
         response = from_proto(message, ListTasksResponse)
         if response.header.is_observed and not response.next_page_token:
             reports = (task.observed for task in response.tasks if task.observed is not None)

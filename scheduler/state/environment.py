@@ -1,10 +1,10 @@
-"""Provides the API handlers' shared dependencies, and the cluster state that they respond from."""
+"""Provides the dependencies that handlers and loops share, and the cluster state that they read."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -34,7 +34,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class ApiEnvironment:
-    """The dependencies of the API handlers.
+    """The dependencies of one scheduler's handlers and loops.
 
     Attributes:
         scheduler_id: This scheduler.
@@ -124,7 +124,7 @@ class HandlerResult:
     """The result of an RPC handler.
 
     Attributes:
-        reply: The response, a class of `dray.views`; `RpcMiddleware` adds the header.
+        reply: The response, a class of `dray.views`, without its header.
         state: The state that it was built from.
         warnings: Warnings for the user.
     """
@@ -132,6 +132,18 @@ class HandlerResult:
     reply: Any
     state: ClusterState
     warnings: tuple[str, ...] = ()
+
+    def with_warnings(self, warnings: Iterable[str]) -> HandlerResult:
+        """Return the result with further warnings."""
+        return replace(self, warnings=(*self.warnings, *warnings))
+
+    def build_response(self, environment: ApiEnvironment) -> Any:
+        """Return the reply with its header."""
+        is_observed = self.state.leader_state is not None
+        header = response_header(
+            environment, self.state.snapshot, is_observed=is_observed, warnings=self.warnings
+        )
+        return replace(self.reply, header=header)
 
 
 class StateProvider:

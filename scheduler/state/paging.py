@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from dray.clock import Clock
 from dray.convert.wire import PAGE_ITEMS_MAX
@@ -51,6 +51,15 @@ class Paginator:
         self._last_list_number = int(
             clock.unix_s() * 1000
         )  # never repeats a number of an earlier process
+
+    def paginate(
+        self,
+        request: Any,
+        items_of: Callable[[ClusterState], Iterable[Any]],
+        size_of: Callable[[ClusterState, Any], int] | None = None,
+    ) -> Page[Any]:
+        """Return the page of a list that a request asks for."""
+        return self.get_page(request.page.items_max, request.page.page_token, items_of, size_of)
 
     def get_page(
         self,

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dray.scheduler.access.core.permissions import RIGHT_BY_RPC, RIGHTS_BY_ROLE, Right
+from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
 from dray.views import Role
 from tests.manual.markdown import table
+from tests.rpcs import RIGHT_BY_RPC
 
 
 def calls() -> str:

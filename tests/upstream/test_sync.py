@@ -88,5 +88,5 @@ async def test_sops_in_the_loaders_process(encrypted_remote):
         assert (sync.problems, rig.images) == ((), {"web": "app:7"})
         container = rig.snapshot.services[a_key("web")].spec.task.container
         assert container.environment == (EnvVar("A", "7"),)
-        contents = ProjectContentStore(rig.made.first.syncs.environment)
+        contents = ProjectContentStore(rig.made.first.environment)
         assert await contents.read_content("shop", ContentKind.SECRET, "pw") == b"A=7\n"

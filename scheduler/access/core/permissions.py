@@ -1,7 +1,7 @@
-"""Role-based access control (RBAC): maps each RPC to a right, and each role to its rights.
+"""Role-based access control (RBAC): decides whether a caller has the right that an RPC declares.
 
-A test checks that every RPC is listed. RBAC applies only to clusters with their own CA. Elsewhere
-any caller that can reach the API has full access; see docs/concepts/security.md.
+RBAC applies only to clusters with their own CA. Elsewhere any caller that can reach the API has
+full access; see docs/concepts/security.md.
 """
 
 from __future__ import annotations
@@ -18,16 +18,6 @@ from dray.cluster.ingress import PROXY
 from dray.errors import PermissionDenied
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 from dray.views import Role, User
-
-__all__ = [
-    "RIGHTS_BY_ROLE",
-    "RIGHT_BY_RPC",
-    "Caller",
-    "Right",
-    "authorize",
-    "may_change",
-    "may_see",
-]
 
 
 class Right(enum.Enum):
@@ -49,133 +39,23 @@ class Right(enum.Enum):
     """Granted to holders of a join token or a deploy key, before they log in."""
 
 
-RIGHT_BY_RPC: Final[Mapping[str, Right]] = {
-    **dict.fromkeys(
-        (
-            "GetStatus",
-            "ListProblems",
-            "GetProject",
-            "GetLargeProject",
-            "ListProjects",
-            "GetService",
-            "ListServices",
-            "ListRevisions",
-            "ListJobs",
-            "ListSyncs",
-            "ListBackupTargets",
-            "ListProtectedVolumes",
-            "ListReplicatedVolumes",
-            "DiffRevisions",
-            "ExplainService",
-            "GetTask",
-            "ListTasks",
-            "GetNode",
-            "ListNodes",
-            "ListEvents",
-            "Watch",
-            "GetUsageHistory",
-            "ExplainDns",
-            "ListStorage",
-            "GetIngress",
-            "StreamLogs",
-        ),
-        Right.READ,
-    ),
-    **dict.fromkeys(
-        ("ListMembers", "PlanRebalance", "GetRebalancing", "ListAlertTargets", "GetUpgrade"),
-        Right.INSPECT,
-    ),
-    **dict.fromkeys(
-        (
-            "ApplyProject",
-            "ApplyCompose",
-            "ApplyLargeProject",
-            "RemoveProject",
-            "GetConfig",  # files that travel with a project are configs, too
-            "ScaleServices",
-            "RestartServices",
-            "RevertService",
-            "RevertProject",
-            "PromoteService",
-            "SetSync",
-            "PauseSync",
-            "RunSync",
-            "RemoveSync",
-            "RunService",
-            "StopRun",
-            "Exec",
-            "ForwardPort",
-            "CopyToTask",
-            "CopyFromTask",
-            "LoadImage",
-            "FetchImage",
-            "InspectImages",
-            "MoveVolume",
-            "RecoverVolume",
-            "CopyVolume",
-            "TransferVolume",
-            "CancelVolumeOperation",
-            "PromoteReplica",
-            "ForkVolume",
-            "SnapshotProject",
-            "RevertProjectData",
-            "ListBackups",
-            "BackUpVolume",
-            "RestoreVolume",
-            "VerifyBackup",
-        ),
-        Right.DEPLOY,
-    ),
-    **dict.fromkeys(
-        (
-            "UpdateCluster",
-            "UpdateNode",
-            "RemoveNode",
-            "RemoveOrphans",
-            "UpdateRebalancing",
-            "SetSilence",
-            "RotateGossipKey",
-            "SetNetworkEncryption",
-            "RenewIngressCertificates",
-            "RemoveStorage",
-            "CreateToken",
-            "ListTokens",
-            "RemoveToken",
-        ),
-        Right.OPERATE,
-    ),
-    **dict.fromkeys(
-        (
-            "SetUser",
-            "RemoveUser",
-            "CreateDeployKey",
-            "ListDeployKeys",
-            "RemoveDeployKey",
-            "GetAuthority",
-            "ReplaceAuthority",
-            "RetireAuthorities",
-            "GetSecretsKeys",
-            "RotateSecretsKey",
-            "RetireSecretsKeys",
-            "SetBackupTarget",
-            "RemoveBackupTarget",
-            "BackUpCluster",
-            "SetAlertTarget",  # the leader sends requests to its URL
-            "RemoveAlertTarget",
-            "TestAlertTarget",
-            "UploadBundle",
-            "DownloadBundle",  # and nodes
-            "StartUpgrade",
-        ),
-        Right.ADMINISTER,
-    ),
-    "ListUsers": Right.MEMBER,  # only an admin sees other users
-    "GetClusterInfo": Right.MEMBER,
-    "RenewCertificate": Right.MEMBER,
-    "Join": Right.JOIN,
-    "ExchangeDeployKey": Right.JOIN,
-}
-"""The right that each `ClusterService` RPC requires."""
+class Rule(enum.Flag):
+    """The exceptions to an RPC's right."""
+
+    NONE = 0
+    NO_PROJECT = enum.auto()
+    """A deployer may call it without naming a project; images, for example, are shared."""
+    TASK_READ = enum.auto()
+    """It counts as a read for a task that has mounted Docker's socket."""
+    TASK_WRITE = enum.auto()
+    """Such a task may call it. It must issue no token or certificate, which a node could keep."""
+    GRANTS_ACCESS = enum.auto()
+    """It is refused to deploy keys, like all of `ADMINISTER`: its result would outlive the key."""
+    OWN_NODE = enum.auto()
+    """A node may call it on itself, by id: `dray leave` drains and removes it."""
+    ANY_NODE = enum.auto()
+    """Every node may call it."""
+
 
 RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
     Role.ADMIN: frozenset(Right) - {Right.JOIN},
@@ -186,30 +66,9 @@ RIGHTS_BY_ROLE: Final[Mapping[Role, frozenset[Right]]] = {
 }
 """The rights of each role. Deployers and tenants may change only their own projects."""
 
-# RPCs that a deployer may call without a project, because images are shared. A pull that names a
-# project uses that project's credentials. ApplyCompose is authorized again after loading.
-_PROJECTLESS_RPCS: Final = frozenset({"ApplyCompose", "LoadImage", "FetchImage", "InspectImages"})
-# Writes allowed to a task that has mounted Docker's socket. None issues a token or certificate,
-# which the task's node could keep after the task has gone.
-_RPCS_ALLOWED_TO_TASKS: Final = frozenset(
-    {
-        "ApplyProject",
-        "ApplyLargeProject",
-        "RemoveProject",
-        "GetConfig",
-        "ScaleServices",
-        "RevertService",
-        "UpdateNode",
-        "RemoveNode",
-    }
-)
-# Refused to deploy keys, like all of `ADMINISTER`: their results would outlive the key.
-_RPCS_GRANTING_ACCESS: Final = frozenset({"RenewCertificate", "CreateToken", "SetSync"})
 # Never a tenant's, even if a pattern matches: the proxies have every project's traffic and keys,
 # `docker service create` puts everybody's services into one project, and NAME.node names a node.
 _RESERVED_PROJECTS: Final = frozenset({PROXY.project, STANDALONE_SERVICES_PROJECT, "node"})
-# RPCs that a node may call on itself, by id: `dray leave` drains and removes it.
-_OWN_NODE_RPCS: Final = frozenset({"GetNode", "ListTasks", "RemoveNode", "UpdateNode"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,19 +90,20 @@ class Caller:
     key_login: Mapping[str, str] | None = None
 
 
-def authorize(caller: Caller, method: str, project: str, node: str = "") -> None:
+def authorize(caller: Caller, needed: Right, rules: Rule, project: str, node: str = "") -> None:
     """Raise PermissionDenied unless the caller may make this call.
 
     Args:
         caller: Who makes it.
-        method: Name of the call.
+        needed: The right that it requires.
+        rules: The exceptions to that.
         project: The project that it concerns; empty: none, or it is not known which.
         node: The node that it concerns, by name or id; empty: none.
 
     Raises:
         PermissionDenied: The message says who may.
     """
-    identity, needed = caller.identity, RIGHT_BY_RPC.get(method, Right.ADMINISTER)
+    identity = caller.identity
     if identity is None or identity.kind is IdentityKind.SCHEDULER:
         return  # the forwarding scheduler has already authorized the call
     if identity.kind is IdentityKind.TOKEN or needed is Right.JOIN:
@@ -253,8 +113,8 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         text = "a token can only be used to join" if is_token else "you have already joined"
         raise PermissionDenied(text)
     if identity.kind is IdentityKind.NODE:
-        is_own = method in _OWN_NODE_RPCS and node == identity.name
-        if needed is Right.MEMBER or is_own or method == "DownloadBundle":
+        is_own = Rule.OWN_NODE in rules and node == identity.name
+        if needed is Right.MEMBER or is_own or Rule.ANY_NODE in rules:
             return
         raise PermissionDenied(
             "a node's certificate does not give access to the API",
@@ -265,9 +125,9 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
         raise PermissionDenied(
             f"the user {identity.name} was removed from the cluster", hint=LOGIN_HINT
         )
-    is_read = needed in (Right.READ, Right.INSPECT) or method == "GetClusterInfo"
+    is_read = needed in (Right.READ, Right.INSPECT) or Rule.TASK_READ in rules
     if caller.task_access is not None and not is_read:
-        if method not in _RPCS_ALLOWED_TO_TASKS:
+        if Rule.TASK_WRITE not in rules:
             raise PermissionDenied("a task may not do this")
         if not user.name:
             raise PermissionDenied(
@@ -284,19 +144,19 @@ def authorize(caller: Caller, method: str, project: str, node: str = "") -> None
             f"{user.name} is {_role_with_article(user.role)} and may not do this",
             hint=f"it requires one of these roles: {allowed_roles}",
         )
-    if caller.key_login and (needed is Right.ADMINISTER or method in _RPCS_GRANTING_ACCESS):
+    if caller.key_login and (needed is Right.ADMINISTER or Rule.GRANTS_ACCESS in rules):
         raise PermissionDenied(
             "a deploy key may not grant or manage access", hint="use a login from `dray login`"
         )
     if user.role.is_project_scoped:
-        _authorize_project(user, method, needed, project)
+        _authorize_project(user, needed, rules, project)
 
 
-def _authorize_project(user: User, method: str, needed: Right, project: str) -> None:
+def _authorize_project(user: User, needed: Right, rules: Rule, project: str) -> None:
     """Refuse a project that is not the user's, in the same way whether or not it exists."""
     if needed is Right.DEPLOY:
         verb = "change"
-        is_allowed = may_change(user, project) if project else method in _PROJECTLESS_RPCS
+        is_allowed = may_change(user, project) if project else Rule.NO_PROJECT in rules
     else:
         verb = "see"
         is_allowed = not project or may_see(user, project)  # lists are filtered instead

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import FailedPrecondition
-from dray.scheduler.api.calls import UnaryRpc
-from dray.scheduler.commands.writer import WriteHandlers
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Application, Feature, Handlers, LeadingDaemon, Loops
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.features.alerts.core import drafts, routing
 from dray.scheduler.features.alerts.core.messages import TEST_MESSAGE
 from dray.scheduler.features.alerts.loop import ProblemLoop
 from dray.scheduler.features.alerts.sender import SEND_TIMEOUT_S, identify_service, send_message
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare
@@ -32,41 +34,18 @@ __all__ = ["AlertService"]
 _FORWARD_TIMEOUT_S: Final = SEND_TIMEOUT_S + 3.0
 
 
-class AlertService:
-    """The problems and alerts of one scheduler.
+class AlertService(Handlers):
+    """The problems and alerts of one scheduler."""
 
-    Attributes:
-        unary_rpcs: Its calls.
-    """
-
-    def __init__(
-        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
-    ) -> None:
-        """Build the handlers."""
-        self._environment = environment
-        self._states = states
-        self._writes = writes
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
         self._loop: ProblemLoop | None = None
-        self.unary_rpcs = (
-            UnaryRpc("ListProblems", self._list_problems, prefers_leader=True),
-            UnaryRpc("ListAlertTargets", self._list_targets, prefers_leader=True),
-            UnaryRpc("SetAlertTarget", self._set_target),
-            UnaryRpc("RemoveAlertTarget", self._remove_target),
-            UnaryRpc("SetSilence", self._set_silence),
-            # From the leader, whose network is the one that counts.
-            UnaryRpc(
-                "TestAlertTarget",
-                self._test_target,
-                needs_leader=True,
-                forward_timeout_s=_FORWARD_TIMEOUT_S,
-            ),
-        )
 
     async def run(self, fence: Compare) -> None:
         """Track problems and send alerts until cancelled; `fence` holds while this one leads."""
         # The election's revision, so that the mirror has all writes of the previous leader.
         await self._environment.mirror.wait_revision(fence.revision)
-        self._loop = ProblemLoop(self._environment, self._states, fence)
+        self._loop = ProblemLoop(self._app, fence)
         try:
             await self._loop.run()
         finally:
@@ -77,6 +56,7 @@ class AlertService:
         log = self._loop.log if self._loop else snapshot.problem_log or ProblemLog()
         return [item.problem for item in log.problems]
 
+    @Rpc("ListProblems", Right.READ, Routing.PREFER_LEADER)
     async def _list_problems(self, request: cluster_pb2.ListProblemsRequest) -> HandlerResult:
         state = self._states.current()
         silences = routing.list_silences(state.snapshot, state.now_unix_s)
@@ -89,6 +69,7 @@ class AlertService:
         problems.sort(key=lambda p: (bool(p.ended_unix_s), -(p.ended_unix_s or p.since_unix_s)))
         return HandlerResult(ListProblemsResponse(problems=tuple(problems)), state)
 
+    @Rpc("ListAlertTargets", Right.INSPECT, Routing.PREFER_LEADER)
     async def _list_targets(self, _: cluster_pb2.ListAlertTargetsRequest) -> HandlerResult:
         state, loop = self._states.current(), self._loop
         targets = [record.target for _, record in sorted(state.snapshot.alert_targets.items())]
@@ -98,6 +79,8 @@ class AlertService:
         )
         return HandlerResult(reply, state)
 
+    # For admins, because the leader sends requests to its URL.
+    @Rpc("SetAlertTarget", Right.ADMINISTER)
     async def _set_target(self, request: cluster_pb2.SetAlertTargetRequest) -> HandlerResult:
         given = from_proto(request.target, AlertTarget, name="target")
         drafts.check_url(request.url)
@@ -108,7 +91,7 @@ class AlertService:
             record = AlertTargetRecord(named, request.url.encode())
             return self._environment.sealer.seal_alert_target(record)
 
-        result = await self._writes.commit_or_dry_run(
+        result = await self._writer.commit_or_dry_run(
             request,
             lambda snapshot, call: drafts.set_target(
                 snapshot, target, seal, call, may_replace=request.replace
@@ -116,20 +99,24 @@ class AlertService:
         )
         unknown = [name for name in target.projects if name not in result.state.snapshot.projects]
         warnings = (f"there is no project {name} yet" for name in unknown)
-        return replace(result, warnings=(*result.warnings, *warnings))
+        return result.with_warnings(warnings)
 
+    @Rpc("RemoveAlertTarget", Right.ADMINISTER)
     async def _remove_target(self, request: cluster_pb2.RemoveAlertTargetRequest) -> HandlerResult:
-        return await self._writes.commit_or_dry_run(
+        return await self._writer.commit_or_dry_run(
             request, lambda snapshot, call: drafts.remove_target(snapshot, request.name, call)
         )
 
+    @Rpc("SetSilence", Right.OPERATE)
     async def _set_silence(self, request: cluster_pb2.SetSilenceRequest) -> HandlerResult:
         scope = Silence(request.project, request.service, request.node)
-        return await self._writes.commit_or_dry_run(
+        return await self._writer.commit_or_dry_run(
             request,
             lambda snapshot, call: drafts.set_silence(snapshot, scope, request.duration_s, call),
         )
 
+    # From the leader, whose network is the one that counts.
+    @Rpc("TestAlertTarget", Right.ADMINISTER, Routing.LEADER, forward_timeout_s=_FORWARD_TIMEOUT_S)
     async def _test_target(self, request: cluster_pb2.TestAlertTargetRequest) -> HandlerResult:
         state = self._states.current()
         record = drafts.find_target(state.snapshot, request.name)
@@ -140,3 +127,10 @@ class AlertService:
             error.message = f"{request.name} did not accept the test: {error.message}"
             raise
         return HandlerResult(TestAlertTargetResponse(), state)
+
+
+def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
+    return {"problems": partial(daemon.app.get(AlertService).run, daemon.term.fence)}
+
+
+ALERTS: Final = Feature(handlers=(AlertService,), leader_loops=_list_leader_loops)

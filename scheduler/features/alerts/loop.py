@@ -10,20 +10,15 @@ from typing import Final
 
 from dray.clock import sleep_in_step
 from dray.errors import DrayError
+from dray.scheduler.application.feature import Application, Feature
 from dray.scheduler.features.alerts.core.relapses import RelapseWatch
 from dray.scheduler.features.alerts.core.tracking import ProblemTracker
 from dray.scheduler.features.alerts.dispatcher import AlertDispatcher
-from dray.scheduler.features.cluster.core import problems as nodes
-from dray.scheduler.features.projects.core import problems as services
-from dray.scheduler.features.sync.core.status import list_sync_symptoms
-from dray.scheduler.features.volumes.core import problems
-from dray.scheduler.features.volumes.core import problems as databases
-from dray.scheduler.features.volumes.core.problems import list_operation_symptoms
+from dray.scheduler.features.cluster.core.problems import FAULT_GRACE_S
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.etcd_servers import etcd_statuses
 from dray.scheduler.state.core.symptoms import Symptom
-from dray.scheduler.state.environment import ApiEnvironment, StateProvider
 from dray.scheduler.store.core.alert_records import ProblemLog
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import PROBLEMS_KEY
@@ -38,28 +33,17 @@ ETCD_POLL_INTERVAL_S: Final = 10.0
 STORE_TIMEOUT_S: Final = 5.0
 
 
-def list_symptoms(state: ClusterState, etcd: Sequence[EtcdStatus]) -> list[Symptom]:
-    """Return all symptoms, the cluster's first. A check that crashes is one, and stops no other."""
-    snapshot, now_unix_s, runs = state.snapshot, state.now_unix_s, services.find_newest_runs(state)
-    checks: dict[str, Callable[[], Iterable[Symptom]]] = {
-        "nodes": partial(nodes.list_node_symptoms, state),
-        "etcd": partial(nodes.list_cluster_symptoms, state, etcd),
-        "volumes": partial(problems.list_replication_symptoms, snapshot),
-        "databases": partial(databases.list_server_symptoms, snapshot),
-        "operations": partial(list_operation_symptoms, snapshot),
-        "syncs": partial(list_sync_symptoms, state),
-        "backups": partial(problems.list_backup_symptoms, snapshot, now_unix_s),
-        "certificates": partial(problems.list_certificate_symptoms, snapshot, now_unix_s),
-    }
-    for key in snapshot.services:
-        check = partial(services.list_service_symptoms, state, key, runs)
-        checks[f"{key.project}/{key.service}"] = check
+def list_symptoms(
+    features: Sequence[Feature], state: ClusterState, etcd: Sequence[EtcdStatus]
+) -> list[Symptom]:
+    """Return all symptoms, by feature. A check that crashes is one, and stops no other."""
+    checks = (check for feature in features for check in feature.checks(state, etcd).items())
     symptoms: list[Symptom] = []
-    for name, run_check in checks.items():
+    for name, run_check in checks:
         found = call_catching_errors(partial(_collect, run_check))
         if isinstance(found, Exception):
             problem = Problem("cluster", name, message=f"it cannot be checked: {found!r}")
-            found = [Symptom("check", nodes.FAULT_GRACE_S, problem)]
+            found = [Symptom("check", FAULT_GRACE_S, problem)]
         symptoms += found
     return symptoms
 
@@ -76,16 +60,17 @@ class ProblemLoop:
         alerts: Sends the alerts.
     """
 
-    def __init__(self, environment: ApiEnvironment, states: StateProvider, fence: Compare) -> None:
+    def __init__(self, app: Application, fence: Compare) -> None:
         """Continue from the stored log; `fence` holds while this scheduler leads."""
-        self._environment = environment
-        self._states = states
+        self._features = app.features
+        self._environment = environment = app.environment
+        self._states = app.states
         self._fence = fence
         self._tracker = ProblemTracker()
         self._relapses = RelapseWatch()
         self._etcd: Sequence[EtcdStatus] = ()
         self.log = self._stored = environment.mirror.snapshot.problem_log or ProblemLog()
-        self.alerts = AlertDispatcher(environment, states)
+        self.alerts = AlertDispatcher(environment, app.states)
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -116,7 +101,8 @@ class ProblemLoop:
             partial(self._relapses.list_symptoms, state, self.log.problems)
         )
         # A service that cannot be checked is reported by `list_symptoms`.
-        return list_symptoms(state, self._etcd) + (relapses if isinstance(relapses, list) else [])
+        symptoms = list_symptoms(self._features, state, self._etcd)
+        return symptoms + (relapses if isinstance(relapses, list) else [])
 
     async def _store_log(self) -> None:
         """Store a changed log. Alerts go out even if that fails: a full etcd is worth one."""

@@ -16,6 +16,7 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.model import ServiceKey, ServiceModeKind, ServiceRecord, StoreRevision
+from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.autoscaling.external_metrics import ExternalMetrics
 from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.planning.reconcile import AssignedTask
@@ -210,3 +211,29 @@ def _stale_decision_deletes(snapshot: Snapshot) -> Iterator[Delete]:
         record = snapshot.services.get(key)
         if record is None or record.revision != verdict.service_revision:
             yield Delete(scaling_key(key))
+
+
+def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
+    environment = daemon.app.environment
+
+    def publish(states: Mapping[ServiceKey, ServiceScaling]) -> None:
+        daemon.leadership.publish_scaling_state(states)
+        daemon.metrics.observe_scaling(states)
+
+    async def scale() -> None:
+        await ScalingLoop(
+            daemon.term,
+            store=environment.store,
+            mirror=environment.mirror,
+            memory=daemon.leadership.leader_state,
+            clock=environment.clock,
+            log=environment.log,
+            relays=environment.relays,
+            prometheus_hosts=daemon.settings.prometheus_hosts.split(),
+            on_news=publish,
+        ).run()
+
+    return {"scaling": scale}
+
+
+AUTOSCALING: Final = Feature(leader_loops=_list_leader_loops)

@@ -16,10 +16,13 @@ from dray.errors import (
     Unavailable,
 )
 from dray.model import NodeRecord
+from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.access.core.visibility import find_tenant_scope
+from dray.scheduler.application.feature import Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_node
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.views import (
     DnsAnswer,
     DnsQuery,
@@ -32,25 +35,17 @@ from dray.views import (
     UsageQuery,
 )
 
-__all__ = ["FORWARDED_QUERY_TIMEOUT_S", "NodeQueryHandlers"]
-
 RESPONSE_TIMEOUT_S: Final = 8.0  # 5 s to open the relay, plus time to read the response
-FORWARDED_QUERY_TIMEOUT_S: Final = (
-    RESPONSE_TIMEOUT_S + 1.0
-)  # when forwarded to the leader; clients wait for 10 s
+_FORWARD_TIMEOUT_S: Final = RESPONSE_TIMEOUT_S + 1.0  # clients wait for 10 s
 MEMBERS_MAX: Final = 10_000
 
 T = TypeVar("T")
 
 
-class NodeQueryHandlers:
+class NodeQueryHandlers(Handlers):
     """One scheduler's handlers of the RPCs that query a node."""
 
-    def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
-        """Query nodes through the environment's relays."""
-        self._environment = environment
-        self._states = states
-
+    @Rpc("ListMembers", Right.INSPECT, Routing.LEADER, forward_timeout_s=_FORWARD_TIMEOUT_S)
     async def list_members(self, request: cluster_pb2.ListMembersRequest) -> HandlerResult:
         """Return the members of gossip as one node sees them, by name."""
         state = self._states.current()
@@ -60,6 +55,7 @@ class NodeQueryHandlers:
         members.sort(key=lambda member: (member.name, member.node_id))
         return HandlerResult(ListMembersResponse(members=tuple(members[:MEMBERS_MAX])), state)
 
+    @Rpc("ExplainDns", Right.READ, Routing.LEADER, forward_timeout_s=_FORWARD_TIMEOUT_S)
     async def explain_dns(self, request: cluster_pb2.ExplainDnsRequest) -> HandlerResult:
         """Return what a node's DNS answers for a name, and why."""
         query = from_proto(request.query, DnsQuery, name="query")
@@ -76,6 +72,7 @@ class NodeQueryHandlers:
         answers = await self._query_node(record, OpenRelay(dns=query), DnsAnswer)
         return HandlerResult(ExplainDnsResponse(node=record.name, answer=answers[-1]), state)
 
+    @Rpc("GetUsageHistory", Right.READ, Routing.LEADER, forward_timeout_s=_FORWARD_TIMEOUT_S)
     async def get_usage_history(self, request: cluster_pb2.GetUsageHistoryRequest) -> HandlerResult:
         """Return a node's resource usage over the last hour."""
         query = from_proto(request.query, UsageQuery, name="query")

@@ -19,9 +19,11 @@ from dray.convert import to_proto
 from dray.convert.wire import PROJECT_CHUNK_BYTES
 from dray.errors import DrayError, InvalidRequest, Unavailable
 from dray.model import ServiceKey, ServiceRecord
-from dray.scheduler.api.calls import RpcMiddleware, abort_call
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.state.core.cluster import ClusterState, estimate_ports_bytes
-from dray.scheduler.state.environment import ApiEnvironment, StateProvider, response_header
+from dray.scheduler.state.environment import StateProvider, response_header
 from dray.scheduler.store.core.events import events_newest_first
 from dray.scheduler.store.core.shared_environments import (
     environment_bytes,
@@ -50,33 +52,14 @@ _THROTTLE_FACTOR: Final = 4.0  # a watch pauses for so many times as long as rea
 _ObjectKey = tuple[Any, ...]
 
 
-class WatchHandler:
+class WatchHandler(Handlers):
     """The watches of one scheduler."""
 
-    def __init__(
-        self, environment: ApiEnvironment, states: StateProvider, calls: RpcMiddleware
-    ) -> None:
-        """Store the dependencies; `calls` forwards to the leader."""
-        self._environment = environment
-        self._states = states
-        self._middleware = calls
-
-    async def watch(self, request: Any, context: Any) -> AsyncIterator[Any]:
+    @Rpc("Watch", Right.READ, Routing.FOLLOW_LEADER)
+    async def watch(self, request: Any) -> AsyncIterator[Any]:
         """Stream objects as they are and then every change."""
-        try:
-            with self._middleware.authorize_and_log("Watch", request, context):
-                kinds = _parse_kinds(request)
-                leader = self._environment.remote_leader()
-                if leader is not None and not request.header.forwarded_by:
-                    async for reply in self._middleware.stream_from_leader(
-                        "Watch", request, leader
-                    ):
-                        yield reply
-                    raise Unavailable("the leader closed the watch", hint="watch again")
-                async for response in self._watch_locally(request, kinds):
-                    yield to_proto(response, cluster_pb2.WatchResponse)
-        except DrayError as error:
-            await abort_call(context, error)
+        async for response in self._watch_locally(request, _parse_kinds(request)):
+            yield to_proto(response, cluster_pb2.WatchResponse)
 
     async def _watch_locally(
         self, request: Any, kinds: frozenset[WatchKind]

@@ -18,6 +18,7 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.names import SchedulerId
+from dray.scheduler.application.feature import Daemon, Feature, Loops
 from dray.scheduler.features.cluster_backups.core import (
     BackupState,
     is_backup_due,
@@ -165,3 +166,31 @@ async def run_backup(directory: Path, argv: Sequence[str]) -> str:
     except OSError as error:
         return f"{error.filename}: {error.strerror}"
     return await run_and_get_error(argv, BACKUP_TIMEOUT_S)
+
+
+def build_backup_config(daemon: Daemon) -> BackupConfig | None:
+    """Return the settings of backups; None: etcd is external, or no key could encrypt them."""
+    settings = daemon.settings
+    if settings.secrets_key is None or not daemon.app.environment.has_managed_etcd:
+        return None
+    return BackupConfig(
+        settings.backup_dir, settings.backup_hour, settings.backup_keep, settings.secrets_key
+    )
+
+
+def _list_loops(daemon: Daemon) -> Loops:
+    environment = daemon.app.environment
+    if (config := build_backup_config(daemon)) is None or not config.keep_count:
+        return {}
+    backups = DailyBackups(
+        config,
+        environment.scheduler_id,
+        environment.store,
+        environment.mirror,
+        environment.clock,
+        environment.log,
+    )
+    return {"backups": backups.run}
+
+
+CLUSTER_BACKUPS: Final = Feature(loops=_list_loops)

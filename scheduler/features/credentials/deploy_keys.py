@@ -20,11 +20,12 @@ from dray.scheduler.access.core.deploy_keys import (
     list_valid_keys,
     require_valid_key,
 )
-from dray.scheduler.api.calls import UnaryRpc
-from dray.scheduler.commands.writer import WriteHandlers
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Application, Handlers
+from dray.scheduler.application.rpc import Rpc
 from dray.scheduler.features.credentials.core import deploy_keys, oidc_rules
 from dray.scheduler.features.credentials.membership import parse_token_certificate
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import DeployKey, ExchangeDeployKeyResponse, ListDeployKeysResponse, OidcRule
 
@@ -40,27 +41,14 @@ _LOGGED_CLAIM_CHARS_MAX: Final = 128
 _LISTED_KEYS_MAX: Final = 10
 
 
-class DeployKeyHandlers:
+class DeployKeyHandlers(Handlers):
     """One scheduler's handlers of the deploy key RPCs."""
 
-    def __init__(
-        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
-    ) -> None:
-        """Store the dependencies."""
-        self._environment = environment
-        self._states = states
-        self._writes = writes
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
         self._verifier: OidcVerifier | None = None
 
-    def list_rpcs(self) -> tuple[UnaryRpc, ...]:
-        """Return the RPCs to register. None needs the leader."""
-        return (
-            UnaryRpc("CreateDeployKey", self._create_key),
-            UnaryRpc("ListDeployKeys", self._list_keys),
-            UnaryRpc("RemoveDeployKey", self._remove_key),
-            UnaryRpc("ExchangeDeployKey", self._exchange_key),
-        )
-
+    @Rpc("CreateDeployKey", Right.ADMINISTER)
     async def _create_key(self, request: cluster_pb2.CreateDeployKeyRequest) -> HandlerResult:
         self._environment.require_issuer()
         rule = _parse_rule(request.oidc) if request.HasField("oidc") else None
@@ -68,7 +56,7 @@ class DeployKeyHandlers:
             request.certificate, self._environment.mirror.snapshot
         )
         key = DeployKey(key_id, request.user, request.description, rule)
-        result = await self._writes.commit_or_dry_run(
+        result = await self._writer.commit_or_dry_run(
             request,
             lambda snapshot, call: deploy_keys.add_key(snapshot, key, pem, call),
         )
@@ -76,9 +64,10 @@ class DeployKeyHandlers:
             return result
         if problem := await (await self._load_verifier()).check_issuer(rule):
             warning = f"no job can log in until the managers can read the issuer's keys: {problem}"
-            return dataclasses.replace(result, warnings=(*result.warnings, warning))
+            return result.with_warnings([warning])
         return result
 
+    @Rpc("ListDeployKeys", Right.ADMINISTER)
     async def _list_keys(self, _: cluster_pb2.ListDeployKeysRequest) -> HandlerResult:
         state = self._states.current()
         keys = [record.key for record in list_valid_keys(state.snapshot)]
@@ -86,11 +75,13 @@ class DeployKeyHandlers:
         reply = ListDeployKeysResponse(keys=tuple(keys))
         return HandlerResult(reply, state, warn_of_retired_pins(state.snapshot))
 
+    @Rpc("RemoveDeployKey", Right.ADMINISTER)
     async def _remove_key(self, request: cluster_pb2.RemoveDeployKeyRequest) -> HandlerResult:
-        return await self._writes.commit_or_dry_run(
+        return await self._writer.commit_or_dry_run(
             request, lambda snapshot, _: deploy_keys.remove_key(snapshot, request.key_id)
         )
 
+    @Rpc("ExchangeDeployKey", Right.JOIN)
     async def _exchange_key(self, request: cluster_pb2.ExchangeDeployKeyRequest) -> HandlerResult:
         """Issue a certificate. No write has to succeed, so parallel jobs cannot conflict."""
         environment, state = self._environment, self._states.current()

@@ -27,14 +27,16 @@ from dray.errors import DrayError, InvalidRequest, PermissionDenied
 from dray.names import ID_BYTES, NodeId, id_text
 from dray.scheduler.access.certificates import CertificateIssuer
 from dray.scheduler.access.core.admin_recovery import is_recovery_token
+from dray.scheduler.access.core.permissions import Right, Rule
+from dray.scheduler.application.feature import Application, Handlers
+from dray.scheduler.application.rpc import Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.rules.encryption import check_plain_node_allowed
-from dray.scheduler.commands.writer import WriteHandlers
 from dray.scheduler.features.credentials.core import users as access
 from dray.scheduler.features.credentials.core.joining import NodeClaim, admit_node, record_node_key
 from dray.scheduler.nodes.core.mesh import list_private_managers
 from dray.scheduler.state.core.lookup import find_node
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import TokenRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
@@ -56,19 +58,15 @@ _PEM_BYTES_MAX = 4_096
 _RECORD_RENEWAL_TIMEOUT_S = 2.0
 
 
-class MembershipHandlers:
+class MembershipHandlers(Handlers):
     """One scheduler's handlers of the membership RPCs."""
 
-    def __init__(
-        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
-    ) -> None:
-        """Store the dependencies; all changes go through `writes`."""
-        self._environment = environment
-        self._states = states
-        self._writes = writes
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
         # Any two joins conflict: on the first free subnet, and on their token's count of uses.
         self._join_lock = asyncio.Lock()
 
+    @Rpc("Join", Right.JOIN)
     async def join(self, request: cluster_pb2.JoinRequest) -> HandlerResult:
         """Redeem a join token: issue a certificate to a node or a user."""
         certificates = self._environment.require_issuer()
@@ -103,7 +101,7 @@ class MembershipHandlers:
             return admit_node(used, token, _verify_claim(request, certificate, snapshot), call)
 
         async with self._join_lock:
-            result = await self._writes.commit_or_dry_run(request, draft)
+            result = await self._writer.commit_or_dry_run(request, draft)
         if is_recovery_token(token):
             self._environment.log.warning("admin recovered", account=name, by=token.created_by)
         if token.kind is not TokenKind.MANAGER or is_dry_run:
@@ -114,6 +112,7 @@ class MembershipHandlers:
             result, reply=dataclasses.replace(result.reply, manager_keys=keys)
         )
 
+    @Rpc("RenewCertificate", Right.MEMBER, rules=Rule.GRANTS_ACCESS)
     async def renew_certificate(
         self, request: cluster_pb2.RenewCertificateRequest
     ) -> HandlerResult:
@@ -142,6 +141,7 @@ class MembershipHandlers:
                 await self._environment.store.commit(txn)
         return HandlerResult(reply, state)
 
+    @Rpc("CreateToken", Right.OPERATE, rules=Rule.GRANTS_ACCESS)
     async def create_token(self, request: cluster_pb2.CreateTokenRequest) -> HandlerResult:
         """Register a join token for nodes or a user."""
         certificates = self._environment.require_issuer()
@@ -168,8 +168,9 @@ class MembershipHandlers:
             signing = certificates.signing_ca.pem
             return access.add_token(snapshot, record, signing, call, ttl_s=ttl_s, uses_max=uses_max)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("ListTokens", Right.OPERATE)
     async def list_tokens(self, _: cluster_pb2.ListTokensRequest) -> HandlerResult:
         """List the join tokens that are still valid."""
         state = self._states.current()
@@ -182,14 +183,16 @@ class MembershipHandlers:
         tokens.sort(key=lambda token: -token.created_unix_s)
         return HandlerResult(ListTokensResponse(tokens=tuple(tokens)), state)
 
+    @Rpc("RemoveToken", Right.OPERATE)
     async def remove_token(self, request: cluster_pb2.RemoveTokenRequest) -> HandlerResult:
         """Revoke a join token immediately."""
 
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return access.remove_token(snapshot, request.token_id)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("SetUser", Right.ADMINISTER)
     async def set_user(self, request: cluster_pb2.SetUserRequest) -> HandlerResult:
         """Add a user, or change a user's role and projects."""
         self._environment.require_issuer()
@@ -200,8 +203,9 @@ class MembershipHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return access.set_user(snapshot, wanted, call)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("ListUsers", Right.MEMBER)
     async def list_users(self, request: cluster_pb2.ListUsersRequest) -> HandlerResult:
         """List the users by name; callers who are not admins see only themselves."""
         state = self._states.current()
@@ -214,16 +218,17 @@ class MembershipHandlers:
             users = users if is_admin else own_records
         return HandlerResult(ListUsersResponse(users=users), state)
 
+    @Rpc("RemoveUser", Right.ADMINISTER)
     async def remove_user(self, request: cluster_pb2.RemoveUserRequest) -> HandlerResult:
         """Remove a user, whose certificates are refused from then on."""
 
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return access.remove_user(snapshot, request.user)
 
-        result = await self._writes.commit_or_dry_run(request, draft)
+        result = await self._writer.commit_or_dry_run(request, draft)
         state = result.state
         warnings = access.describe_remaining_access(state.snapshot, request.user, state.now_unix_s)
-        return dataclasses.replace(result, warnings=(*result.warnings, *warnings))
+        return result.with_warnings(warnings)
 
     def _check_is_admin(self, caller: Identity | None, snapshot: Snapshot) -> None:
         """Refuse a token that would grant more access than its creator has."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.clock import Clock, sleep_in_step
+from dray.clock import sleep_in_step
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.scheduler.access.certificates import reencrypt_cas
@@ -13,6 +13,7 @@ from dray.scheduler.access.core.secrets_keys import (
     initial_sealing_record,
     values_with_old_key,
 )
+from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core.alert_records import AlertTargetRecord
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.codec import decode_as, encode
@@ -21,7 +22,6 @@ from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord, In
 from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
-from dray.scheduler.store.mirror import StoreCache
 
 __all__ = ["reencrypt_secrets"]
 
@@ -29,21 +29,12 @@ _POLL_INTERVAL_S: Final = 1.0
 _BATCH_SIZE: Final = 50  # values of up to 500 kB
 
 
-async def reencrypt_secrets(
-    store: Store, mirror: StoreCache, sealer: Sealer, fence: Compare, clock: Clock, log: Logger
-) -> None:
-    """Activate a new key once all schedulers have it, then re-encrypt with it, until cancelled.
-
-    Args:
-        store: Holds the values.
-        mirror: Shows which key encrypted each value.
-        sealer: This scheduler's keys.
-        fence: A comparison that holds while this scheduler leads.
-        clock: Times the polls.
-        log: Logs each step.
-    """
+async def reencrypt_secrets(environment: ApiEnvironment, fence: Compare) -> None:
+    """Activate a new key once all schedulers have it, then re-encrypt with it, forever."""
+    store, mirror = environment.store, environment.mirror
+    sealer, log = environment.sealer, environment.log
     while True:
-        await sleep_in_step(clock, _POLL_INTERVAL_S)
+        await sleep_in_step(environment.clock, _POLL_INTERVAL_S)
         try:
             await _activate_key_or_reencrypt_batch(store, mirror.snapshot, sealer, fence, log)
         except DrayError as error:

@@ -14,34 +14,29 @@ from dray.names import NodeId
 from dray.scheduler.access.certificates import cross_sign_cas, encrypt_ca
 from dray.scheduler.access.core.ca_rotation import describe_cas, find_old_ca_dependents
 from dray.scheduler.access.core.etcd_ca_rotation import managers_on_old_ca
+from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.access.core.secrets_keys import (
     describe_secrets_keys,
     initial_sealing_record,
     schedulers_missing_key,
     values_with_old_key,
 )
+from dray.scheduler.application.feature import Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.commands.writer import WriteHandlers
 from dray.scheduler.features.credentials.core import ca_rotation, secrets_keys
 from dray.scheduler.features.credentials.deploy_keys import warn_of_retired_pins
 from dray.scheduler.planning.reconcile import NodeObservation
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.sealing import KEY_BYTES
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import GetAuthorityResponse, GetSecretsKeysResponse
 
 
-class CaHandlers:
+class CaHandlers(Handlers):
     """One scheduler's handlers of the CA RPCs."""
 
-    def __init__(
-        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
-    ) -> None:
-        """Store the dependencies; all changes go through `writes`."""
-        self._environment = environment
-        self._states = states
-        self._writes = writes
-
+    @Rpc("GetAuthority", Right.ADMINISTER, Routing.LEADER)
     async def get_authority(self, _: cluster_pb2.GetAuthorityRequest) -> HandlerResult:
         """Return the trusted CAs, and the nodes, users and tokens that depend on an old one."""
         self._environment.require_issuer()
@@ -60,6 +55,7 @@ class CaHandlers:
         )
         return HandlerResult(reply, state)
 
+    @Rpc("ReplaceAuthority", Right.ADMINISTER)
     async def replace_authority(
         self, request: cluster_pb2.ReplaceAuthorityRequest
     ) -> HandlerResult:
@@ -74,8 +70,9 @@ class CaHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return ca_rotation.add_signing_ca(snapshot, cluster_ca, etcd_ca, call)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("RetireAuthorities", Right.ADMINISTER, Routing.LEADER)
     async def retire_authorities(
         self, request: cluster_pb2.RetireAuthoritiesRequest
     ) -> HandlerResult:
@@ -100,7 +97,7 @@ class CaHandlers:
                 force=request.force,
             )
 
-        result = await self._writes.commit_or_dry_run(request, draft)
+        result = await self._writer.commit_or_dry_run(request, draft)
         warnings = (*result.warnings, *warn_of_retired_pins(result.state.snapshot))
         return dataclasses.replace(result, warnings=warnings)
 
@@ -110,17 +107,10 @@ class CaHandlers:
         return memory.observed.nodes if memory else {}
 
 
-class SecretsKeyHandlers:
+class SecretsKeyHandlers(Handlers):
     """One scheduler's handlers of the secrets key RPCs."""
 
-    def __init__(
-        self, environment: ApiEnvironment, states: StateProvider, writes: WriteHandlers
-    ) -> None:
-        """Store the dependencies; all changes go through `writes`."""
-        self._environment = environment
-        self._states = states
-        self._writes = writes
-
+    @Rpc("GetSecretsKeys", Right.ADMINISTER)
     async def get_secrets_keys(self, _: cluster_pb2.GetSecretsKeysRequest) -> HandlerResult:
         """Return the keys, and the progress of their rotation."""
         state = self._states.current()
@@ -133,6 +123,7 @@ class SecretsKeyHandlers:
         )
         return HandlerResult(reply, state)
 
+    @Rpc("RotateSecretsKey", Right.ADMINISTER)
     async def rotate_secrets_key(
         self, request: cluster_pb2.RotateSecretsKeyRequest
     ) -> HandlerResult:
@@ -147,8 +138,9 @@ class SecretsKeyHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return secrets_keys.rotate_key(snapshot, self._environment.sealer, key, call)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("RetireSecretsKeys", Right.ADMINISTER)
     async def retire_secrets_keys(
         self, request: cluster_pb2.RetireSecretsKeysRequest
     ) -> HandlerResult:
@@ -161,4 +153,4 @@ class SecretsKeyHandlers:
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
             return secrets_keys.retire_old_keys(snapshot, self._environment.sealer, managers)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)

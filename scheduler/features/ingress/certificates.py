@@ -57,7 +57,7 @@ from dray.views import CertificateStatus
 if TYPE_CHECKING:
     from dray.scheduler.features.ingress.acme_issuer import AcmeIssuer
 
-__all__ = ["CertificateIssuer", "IssuerDependencies"]
+__all__ = ["CertificateLoop", "IssuerDependencies"]
 
 EXPIRED_CERTIFICATE_RETENTION_S: Final = 86_400.0  # a wrong clock can make one look expired
 POLL_INTERVAL_S: Final = 0.5
@@ -95,7 +95,7 @@ class IssuerDependencies:
     publish_statuses: Callable[[Sequence[CertificateStatus]], None] = lambda _: None
 
 
-class CertificateIssuer:
+class CertificateLoop:
     """Issues and renews ingress certificates during one leader term."""
 
     def __init__(self, dependencies: IssuerDependencies) -> None:

@@ -1,27 +1,36 @@
-"""Handles `GetIngress`: reports the ingress routes with their certificates and traffic."""
+"""Declares the RPCs, loops and checks of the ingress."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
+from typing import Final
 
 from dray.api.v1 import cluster_pb2
-from dray.scheduler.commands.writer import WriteHandlers
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Feature, Handlers, LeadingDaemon, Loops
+from dray.scheduler.application.rpc import Routing, Rpc
+from dray.scheduler.commands.contents import build_content_reader
+from dray.scheduler.features.ingress.certificates import CertificateLoop, IssuerDependencies
+from dray.scheduler.features.ingress.config_push import proxy_nodes, push_proxy_configs
+from dray.scheduler.features.ingress.core.attempts import list_certificate_symptoms
 from dray.scheduler.features.ingress.core.renewal_requests import request_renewal
+from dray.scheduler.features.ingress.dns_records import DnsRecords
+from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings, route_statuses
 from dray.scheduler.state.core.ingress.status import certificate_statuses
-from dray.scheduler.state.environment import HandlerResult, StateProvider
+from dray.scheduler.state.core.symptoms import Checks
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import IngressKey
-from dray.views import GetIngressResponse, RouteStatus, RouteTraffic
+from dray.views import EtcdStatus, GetIngressResponse, RouteStatus, RouteTraffic
 
 
-class IngressHandler:
-    """One scheduler's handler of `GetIngress`."""
+class IngressHandlers(Handlers):
+    """The RPCs of routes and their certificates."""
 
-    def __init__(self, states: StateProvider) -> None:
-        """Store the dependencies."""
-        self._states = states
-
+    @Rpc("GetIngress", Right.READ, Routing.PREFER_LEADER)
     async def get_ingress(self, _: cluster_pb2.GetIngressRequest) -> HandlerResult:
         """Return the routes, and the status of their certificates."""
         state = self._states.current()
@@ -34,6 +43,15 @@ class IngressHandler:
             certificates=certificate_statuses(snapshot, state.now_unix_s),
         )
         return HandlerResult(reply, state)
+
+    @Rpc("RenewIngressCertificates", Right.OPERATE)
+    async def renew_ingress_certificates(
+        self, request: cluster_pb2.RenewIngressCertificatesRequest
+    ) -> HandlerResult:
+        """Store the request; the leader's certificate loop carries it out."""
+        return await self._writer.commit_or_dry_run(
+            request, lambda snapshot, call: request_renewal(snapshot, call, tuple(request.hosts))
+        )
 
     def _with_traffic(self, status: RouteStatus, state: ClusterState) -> RouteStatus:
         """Return a route's status with its traffic, if this is the leader.
@@ -50,10 +68,48 @@ class IngressHandler:
         return replace(status, traffic=RouteTraffic(*per_s, tally.percentile_s(95)))
 
 
-async def renew_ingress_certificates(
-    writes: WriteHandlers, request: cluster_pb2.RenewIngressCertificatesRequest
-) -> HandlerResult:
-    """Store the request; the leader's certificate loop carries it out."""
-    return await writes.commit_or_dry_run(
-        request, lambda snapshot, call: request_renewal(snapshot, call, tuple(request.hosts))
+def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
+    environment, streams = daemon.app.environment, daemon.streams
+
+    def tasks() -> TaskIndex | None:
+        memory = daemon.leadership.leader_state()
+        return None if memory is None else memory.tasks
+
+    def proxies() -> tuple[str, ...]:
+        infos = (
+            streams.observations.node_info(node_id) for node_id in sorted(proxy_nodes(tasks()))
+        )
+        return tuple(info.advertise_address for info in infos if info is not None)
+
+    dependencies = IssuerDependencies(
+        environment.store,
+        environment.mirror,
+        environment.sealer,
+        daemon.term.fence,
+        build_content_reader(environment.store, environment.sealer),
+        proxies,
+        DnsRecords(daemon.settings.acme_dns, environment.log),
+        environment.clock,
+        environment.log,
+        daemon.metrics.observe_certificates,
     )
+    return {
+        "ingress certificates": lambda: CertificateLoop(dependencies).run(),
+        "ingress": lambda: push_proxy_configs(
+            environment.mirror,
+            streams,
+            tasks,
+            environment.sealer,
+            environment.clock,
+            environment.log,
+        ),
+    }
+
+
+def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
+    return {"certificates": partial(list_certificate_symptoms, state.snapshot, state.now_unix_s)}
+
+
+INGRESS: Final = Feature(
+    handlers=(IngressHandlers,), leader_loops=_list_leader_loops, checks=_list_checks
+)

@@ -13,6 +13,8 @@ from dray.cluster.metrics import METRICS_BYTES_MAX, MetricsDocument, Sample
 from dray.cluster.node_messages import MetricsQuery, OpenRelay
 from dray.errors import NotFound, PeerMisbehaved, Unavailable
 from dray.names import NodeId, TaskId
+from dray.scheduler.application.feature import Application
+from dray.scheduler.features.alerts.feature import AlertService
 from dray.scheduler.features.monitoring.core.access import check_may_read_metrics
 from dray.scheduler.features.monitoring.core.cluster_metrics import list_cluster_samples
 from dray.scheduler.features.monitoring.core.discovery import (
@@ -22,9 +24,6 @@ from dray.scheduler.features.monitoring.core.discovery import (
 )
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.environment import ApiEnvironment, StateProvider
-from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import Problem
 
 if TYPE_CHECKING:  # its package would stay in the daemon's memory
     from prometheus_client.registry import Collector
@@ -41,18 +40,11 @@ _PATHS: Final = "/metrics, /nodes/NAME/metrics, /discovery/nodes and /discovery/
 class MonitoringService:
     """What one scheduler serves to Prometheus. Create it on the event loop."""
 
-    def __init__(
-        self,
-        environment: ApiEnvironment,
-        states: StateProvider,
-        list_problems: Callable[[Snapshot], Iterable[Problem]],
-        metrics: Metrics,
-        started_unix_s: float,
-    ) -> None:
+    def __init__(self, app: Application, metrics: Metrics, started_unix_s: float) -> None:
         """Serve the state of the cluster, and the scheduler's own `metrics`."""
-        self._environment = environment
-        self._states = states
-        self._list_problems = list_problems
+        self._environment = app.environment
+        self._states = app.states
+        self._list_problems = app.get(AlertService).list_problems
         self._metrics = metrics
         self._started_unix_s = started_unix_s
         self._loop = asyncio.get_running_loop()

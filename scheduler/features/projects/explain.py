@@ -10,11 +10,14 @@ from dray.cluster.crash_loops import describe_interruption
 from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError, InvalidRequest
 from dray.model import ServiceKey
-from dray.scheduler.commands.preview import DryRunPlanner, truncate_slots
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
+from dray.scheduler.commands.preview import truncate_slots
 from dray.scheduler.features.projects.jobs import job_view
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_service
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.views import (
     ExplainServiceResponse,
     LogLine,
@@ -37,17 +40,10 @@ RESTARTING_TASKS_MAX: Final = 10  # tasks whose logs are read
 _FAILING_STATES: Final = frozenset({SlotState.FAILED, SlotState.UNHEALTHY})
 
 
-class ExplainHandler:
+class ExplainHandler(Handlers):
     """One scheduler's handler of `ExplainService`."""
 
-    def __init__(
-        self, environment: ApiEnvironment, states: StateProvider, previews: DryRunPlanner
-    ) -> None:
-        """Store the dependencies; `previews` computes the plans."""
-        self._previews = previews
-        self._environment = environment
-        self._states = states
-
+    @Rpc("ExplainService", Right.READ, Routing.PREFER_LEADER)
     async def explain_service(self, request: cluster_pb2.ExplainServiceRequest) -> HandlerResult:
         """Explain why a service is not in its desired state."""
         wanted = request.log_lines_max if request.HasField("log_lines_max") else LOG_LINES_DEFAULT
@@ -62,7 +58,7 @@ class ExplainHandler:
         service, tasks = await self._states.run_in_thread_if_large(
             state, lambda state: (state.service_view(record), state.tasks_of(key))
         )
-        planned = await self._previews.preview_plan(state.leader_state, state.snapshot, key)
+        planned = await self._app.previews.preview_plan(state.leader_state, state.snapshot, key)
         pending = planned.unplaced or _pending_explanations(tasks)
         troubled = [task for task in tasks if _is_failing(task)][:RESTARTING_TASKS_MAX]
         restarting = await asyncio.gather(

@@ -11,7 +11,9 @@ from dray.api.v1 import cluster_pb2
 from dray.errors import InvalidRequest
 from dray.model import GLOBAL_KINDS, JOB_KINDS, ONLY_BY_HAND, ServiceKey, ServiceRecord
 from dray.names import NodeId
-from dray.scheduler.features.projects.reads import ReadHandlers
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_project, find_service
@@ -19,34 +21,42 @@ from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import JobVerdict, RunVerdict
 from dray.views import Job, ListJobsResponse, Run, SlotState, Task
 
-__all__ = ["job_view", "list_jobs"]
-
 NODES_PER_RUN_MAX: Final = 100
 _RUN_OVERHEAD_BYTES: Final = 200  # of a run in a reply, without its reason and its nodes; about
 _NODE_NAME_BYTES_MAX: Final = 65  # of a node, at most
 _FINISHED_STATES: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
 
 
-async def list_jobs(reads: ReadHandlers, request: cluster_pb2.ListJobsRequest) -> HandlerResult:
-    """Return jobs by project and name."""
-    sizes: Counter[ServiceKey] = Counter()
+class JobHandlers(Handlers):
+    """The RPC that lists jobs."""
 
-    def keys(state: ClusterState) -> list[ServiceKey]:
-        for (key, _), verdict in state.snapshot.run_verdicts.items():
-            names = min(len(verdict.node_ids), NODES_PER_RUN_MAX)
-            sizes[key] += (
-                _RUN_OVERHEAD_BYTES + len(verdict.reason.encode()) + names * _NODE_NAME_BYTES_MAX
-            )
-        return _requested_job_keys(state, request)
+    @Rpc("ListJobs", Right.READ, Routing.PREFER_LEADER)
+    async def list_jobs(self, request: cluster_pb2.ListJobsRequest) -> HandlerResult:
+        """Return jobs by project and name."""
+        sizes: Counter[ServiceKey] = Counter()
 
-    page = reads.paginate(request, keys, lambda _, key: _RUN_OVERHEAD_BYTES + sizes[key])
+        def keys(state: ClusterState) -> list[ServiceKey]:
+            for (key, _), verdict in state.snapshot.run_verdicts.items():
+                names = min(len(verdict.node_ids), NODES_PER_RUN_MAX)
+                sizes[key] += (
+                    _RUN_OVERHEAD_BYTES
+                    + len(verdict.reason.encode())
+                    + names * _NODE_NAME_BYTES_MAX
+                )
+            return _requested_job_keys(state, request)
 
-    def jobs_of(state: ClusterState) -> tuple[Job, ...]:
-        runs = _JobRunIndex(state)
-        return tuple(runs.job_view(key) for key in page.items)
+        page = self._app.paginator.paginate(
+            request, keys, lambda _, key: _RUN_OVERHEAD_BYTES + sizes[key]
+        )
 
-    jobs = await asyncio.to_thread(jobs_of, page.state)  # time zones are read from files
-    return HandlerResult(ListJobsResponse(jobs=jobs, next_page_token=page.next_token), page.state)
+        def jobs_of(state: ClusterState) -> tuple[Job, ...]:
+            runs = _JobRunIndex(state)
+            return tuple(runs.job_view(key) for key in page.items)
+
+        jobs = await asyncio.to_thread(jobs_of, page.state)  # time zones are read from files
+        return HandlerResult(
+            ListJobsResponse(jobs=jobs, next_page_token=page.next_token), page.state
+        )
 
 
 def job_view(state: ClusterState, key: ServiceKey) -> Job | None:

@@ -1,6 +1,6 @@
 """Handles the streaming RPCs that apply and return projects too large for one gRPC message.
 
-They are applied by `WriteHandlers.apply_spec`, like all others. Only one is received at a
+They are applied by `apply_spec`, like all others. Only one is received at a
 time, so that they cannot exhaust the scheduler's memory.
 """
 
@@ -22,15 +22,17 @@ from dray.convert.wire import (
     PROJECT_BYTES_MAX,
     PROJECT_CHUNK_BYTES,
 )
-from dray.errors import DeadlineExceeded, DrayError, InvalidRequest, ResourceExhausted
+from dray.errors import DeadlineExceeded, InvalidRequest, ResourceExhausted
 from dray.model import ProjectSpec, ServiceSpec
-from dray.scheduler.api.calls import RpcMiddleware, abort_call
+from dray.scheduler.access.core.permissions import Right, Rule
+from dray.scheduler.application.feature import Application, Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
-from dray.scheduler.commands.writer import WriteHandlers, request_id_of
-from dray.scheduler.features.containers.relayed import drain_requests, read_opening_message
-from dray.scheduler.features.projects.reads import ReadHandlers
+from dray.scheduler.commands.contents import ProjectContentStore
+from dray.scheduler.commands.writer import request_id_of
+from dray.scheduler.features.projects.writes import ProjectWriteHandlers
 from dray.scheduler.state.core.lookup import find_project, project_spec, services_of
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.shared_environments import environment_bytes, environment_of
 from dray.views import GetProjectResponse
 
@@ -41,84 +43,34 @@ _SERVICES_PER_YIELD: Final = 50  # services encoded between yields to the event 
 M = TypeVar("M", bound=Message)
 
 
-class LargeProjectHandlers:
+class LargeProjectHandlers(Handlers):
     """One scheduler's handlers of the RPCs that stream a project in parts."""
 
-    def __init__(
-        self,
-        environment: ApiEnvironment,
-        states: StateProvider,
-        calls: RpcMiddleware,
-        reads: ReadHandlers,
-        writes: WriteHandlers,
-    ) -> None:
-        """Store the dependencies; `reads` serves projects that fit in one message."""
-        self._environment = environment
-        self._states = states
-        self._middleware = calls
-        self._reads = reads
-        self._writes = writes
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
         self._upload_lock = asyncio.Lock()
 
+    @Rpc("ApplyLargeProject", Right.DEPLOY, rules=Rule.TASK_WRITE, reads_all_requests=True)
     async def apply_large_project(
-        self, requests: AsyncIterator[Any], context: Any
+        self, first: Any, requests: AsyncIterator[Any]
     ) -> AsyncIterator[Any]:
         """Apply a project that arrives in parts, or preview the result."""
-        try:
-            first = (await read_opening_message(requests, "open")).open
-            with self._middleware.authorize_and_log("ApplyLargeProject", first, context):
-                header = first.header
-                leader = self._environment.remote_leader()
-                if first.write.dry_run and leader is not None and not header.forwarded_by:
-                    opened = cluster_pb2.ApplyLargeProjectRequest(
-                        open=self._middleware.mark_forwarded(first)
-                    )
-                    method = "ApplyLargeProject"
-                    async for reply in self._middleware.forward_bidirectional(
-                        method, opened, requests, leader
-                    ):
-                        yield reply
-                    return
-                async with self._upload_lock:
-                    async with asyncio.timeout(UPLOAD_TIMEOUT_S):
-                        spec, digest = await _receive_project(first, requests)
-                    await self._states.update_index()
-                    intent = WriteIntent(request_id_of(first.write), "ApplyProject", digest)
-                    result = await self._writes.apply_spec(first, spec, intent)
-                response: Any = self._middleware.build_response("ApplyProject", result)
-            for part in split_message(response):
-                yield cluster_pb2.ApplyLargeProjectResponse(part=part)
-        except TimeoutError:
-            message = (
-                f"the project did not arrive within {UPLOAD_TIMEOUT_S:g} s; nothing was changed"
-            )
-            await abort_call(context, DeadlineExceeded(message))
-        except DrayError as error:
-            await drain_requests(requests, context)
-            await abort_call(context, error)
+        async with self._upload_lock:
+            try:
+                async with asyncio.timeout(UPLOAD_TIMEOUT_S):
+                    spec, digest = await _receive_project(first, requests)
+            except TimeoutError:
+                raise DeadlineExceeded(
+                    f"the project did not arrive within {UPLOAD_TIMEOUT_S:g} s; nothing was changed"
+                ) from None
+            await self._states.update_index()
+            intent = WriteIntent(request_id_of(first.write), "ApplyProject", digest)
+            result = await self._app.get(ProjectWriteHandlers).apply_spec(first, spec, intent)
+        response = result.build_response(self._environment)
+        for part in split_message(to_proto(response, cluster_pb2.ApplyProjectResponse)):
+            yield cluster_pb2.ApplyLargeProjectResponse(part=part)
 
-    async def get_large_project(self, request: Any, context: Any) -> AsyncIterator[Any]:
-        """Stream one project, a batch of services at a time."""
-        try:
-            with self._middleware.authorize_and_log("GetLargeProject", request, context):
-                leader = self._environment.remote_leader()
-                if leader is not None and not request.header.forwarded_by:
-                    has_started, method = False, "GetLargeProject"
-                    try:
-                        async for reply in self._middleware.stream_from_leader(
-                            method, request, leader
-                        ):
-                            has_started = True
-                            yield reply
-                        return
-                    except DrayError as error:
-                        if has_started or not error.retryable:
-                            raise  # otherwise it is served from the store
-                async for part in self._project_parts(request):
-                    yield cluster_pb2.GetLargeProjectResponse(part=part)
-        except DrayError as error:
-            await abort_call(context, error)
-
+    @Rpc("GetProject", Right.READ, Routing.PREFER_LEADER)
     async def get_project(self, request: cluster_pb2.GetProjectRequest) -> HandlerResult:
         """Return one project, unless a size estimate shows that it exceeds one message."""
         state = self._states.current()
@@ -131,16 +83,19 @@ class LargeProjectHandlers:
                 f"project {request.project} is larger than one message",
                 hint="GetLargeProject returns it in parts; upgrade the client",
             )
-        result = await self._reads.get_project(request)
+        record = find_project(state.snapshot, request.project)
+        spec = project_spec(state.snapshot, request.project)
         if request.without_environment:
-            spec = result.reply.spec
             services = tuple(map(_without_environment, spec.services))
             spec = dataclasses.replace(spec, services=services)
-            reply = dataclasses.replace(result.reply, spec=spec)
-            return dataclasses.replace(result, reply=reply)
-        return result
+        reply = GetProjectResponse(project=state.project_view(request.project), spec=spec)
+        if request.with_secret_times:
+            times = await ProjectContentStore(self._environment).read_secret_times(record)
+            reply = dataclasses.replace(reply, secret_times=times)
+        return HandlerResult(reply, state)
 
-    async def _project_parts(self, request: Any) -> AsyncIterator[cluster_pb2.GetProjectResponse]:
+    @Rpc("GetLargeProject", Right.READ, Routing.PREFER_LEADER)
+    async def get_large_project(self, request: Any) -> AsyncIterator[Any]:
         """Yield the parts of a project, letting other tasks run in between."""
         await self._states.update_index()
         state = self._states.current()
@@ -149,20 +104,21 @@ class LargeProjectHandlers:
         reply = GetProjectResponse(
             project=state.project_view(request.project), spec=dataclasses.replace(spec, services=())
         )
-        part: Any = self._middleware.build_response("GetProject", HandlerResult(reply, state))
+        response = HandlerResult(reply, state).build_response(self._environment)
+        part = to_proto(response, cluster_pb2.GetProjectResponse)
         remaining_bytes = PROJECT_CHUNK_BYTES
         for number, service in enumerate(spec.services, 1):
             bare = _without_environment(service) if request.without_environment else service
             message = to_proto(bare, spec_pb2.ServiceSpec)
             remaining_bytes -= message.ByteSize()
             if remaining_bytes < 0:
-                yield part
+                yield cluster_pb2.GetLargeProjectResponse(part=part)
                 part, remaining_bytes = cluster_pb2.GetProjectResponse(), PROJECT_CHUNK_BYTES
                 part.spec.name = spec.name  # each part is filtered by its project
             part.spec.services.append(message)
             if number % _SERVICES_PER_YIELD == 0:
                 await asyncio.sleep(0)
-        yield part
+        yield cluster_pb2.GetLargeProjectResponse(part=part)
 
 
 async def _receive_project(first: Any, requests: AsyncIterator[Any]) -> tuple[ProjectSpec, bytes]:

@@ -1,4 +1,4 @@
-"""Handles the rebalancing RPCs: preview, start and stop moves, and change the settings."""
+"""Declares the RPCs that preview, start and stop rebalancing, and the leader's loops for it."""
 
 from __future__ import annotations
 
@@ -7,11 +7,14 @@ from typing import Final
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto
 from dray.errors import InvalidRequest, NotLeader
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.feature import Feature, Handlers, LeadingDaemon, Loops
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.commands.preview import DryRunPlanner
-from dray.scheduler.commands.writer import WriteHandlers
 from dray.scheduler.features.rebalancing import core
-from dray.scheduler.state.environment import HandlerResult, StateProvider
+from dray.scheduler.features.rebalancing.loop import RebalancingLoop
+from dray.scheduler.features.rebalancing.on_scale_hook import OnScaleHook
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import RebalancingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import GetRebalancingResponse, RebalanceGoal, RebalanceSettings
@@ -22,28 +25,22 @@ MOVES_DEFAULT: Final = 100
 MOVES_MAX: Final = 10_000
 
 
-class RebalancingHandlers:
+class RebalancingHandlers(Handlers):
     """One scheduler's handlers of the rebalancing RPCs."""
 
-    def __init__(
-        self, states: StateProvider, writes: WriteHandlers, previews: DryRunPlanner
-    ) -> None:
-        """Store the dependencies; all changes go through `writes`."""
-        self._states = states
-        self._writes = writes
-        self._previews = previews
-
+    @Rpc("PlanRebalance", Right.INSPECT, Routing.LEADER)
     async def plan_rebalance(self, request: cluster_pb2.PlanRebalanceRequest) -> HandlerResult:
         """Return the moves that would rebalance the nodes, or empty some of them."""
         goal, moves_max = _parse_goal(request.goal, "goal"), _parse_moves_max(request)
         state = self._states.current()
         if state.leader_state is None:
             raise NotLeader("there is no leader to plan with", hint="try again in a moment")
-        reply = await self._previews.preview_rebalance(
+        reply = await self._app.previews.preview_rebalance(
             state.leader_state, state.snapshot, goal, moves_max
         )
         return HandlerResult(reply, state)
 
+    @Rpc("GetRebalancing", Right.INSPECT)
     async def get_rebalancing(self, _: cluster_pb2.GetRebalancingRequest) -> HandlerResult:
         """Return the automatic rebalancing settings, and the progress of the last run."""
         state = self._states.current()
@@ -55,6 +52,7 @@ class RebalancingHandlers:
         )
         return HandlerResult(reply, state)
 
+    @Rpc("UpdateRebalancing", Right.OPERATE)
     async def update_rebalancing(
         self, request: cluster_pb2.UpdateRebalancingRequest
     ) -> HandlerResult:
@@ -71,7 +69,7 @@ class RebalancingHandlers:
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return core.update_rebalancing(snapshot, change, call)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
 
 def _parse_goal(number: int, field: str) -> RebalanceGoal:
@@ -93,3 +91,32 @@ def _parse_moves_max(
             context={"field": "moves_max"},
         )
     return moves_max
+
+
+def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
+    environment, fence = daemon.app.environment, daemon.term.fence
+    loop = RebalancingLoop(
+        fence,
+        store=environment.store,
+        mirror=environment.mirror,
+        memory=daemon.leadership.leader_state,
+        clock=environment.clock,
+        log=environment.log,
+        ids=environment.ids,
+        rules=environment.placement_rules,
+    )
+    if not daemon.settings.on_scale:
+        return {"rebalancing": loop.run}
+    hook = OnScaleHook(
+        daemon.settings.on_scale,
+        fence,
+        store=environment.store,
+        mirror=environment.mirror,
+        memory=daemon.leadership.leader_state,
+        clock=environment.clock,
+        log=environment.log,
+    )
+    return {"rebalancing": loop.run, "on_scale": hook.run}
+
+
+REBALANCING: Final = Feature(handlers=(RebalancingHandlers,), leader_loops=_list_leader_loops)

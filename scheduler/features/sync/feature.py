@@ -1,17 +1,25 @@
-"""Keeps one worker running for each active sync, during a leader term."""
+"""Declares the RPCs, loops and checks of syncs; the leader runs a worker for each active one."""
 
 from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from typing import Final
 
 from dray.model import StoreRevision
+from dray.scheduler.application.feature import Daemon, Feature, LeadingDaemon, Loops
 from dray.scheduler.features.sync.core.changes import SYNCS_MAX
+from dray.scheduler.features.sync.core.status import list_sync_symptoms
+from dray.scheduler.features.sync.handlers import SyncHandlers
 from dray.scheduler.features.sync.worker import SyncContext, SyncWorker
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.symptoms import Checks
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import differing_keys
+from dray.views import EtcdStatus
 
 __all__ = ["run_syncs"]
 
@@ -45,3 +53,29 @@ async def run_syncs(context: SyncContext) -> None:
                 known, revision = snapshot.syncs, snapshot.revision
     finally:
         executor.shutdown(wait=False, cancel_futures=True)
+
+
+def _list_loops(daemon: Daemon) -> Loops:
+    if (address := daemon.settings.sync_webhook_listen) is None:
+        return {}
+    from dray.scheduler.features.sync.webhooks import WebhookServer
+
+    return {"webhooks": partial(WebhookServer(daemon.app.environment).run, address)}
+
+
+def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
+    directory, hosts = daemon.settings.data_dir / "sync-repositories", daemon.settings.sync_hosts
+    context = SyncContext(daemon.app.get(SyncHandlers), daemon.term.fence, directory, hosts.split())
+    return {"syncs": partial(run_syncs, context)}
+
+
+def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
+    return {"syncs": partial(list_sync_symptoms, state)}
+
+
+SYNC: Final = Feature(
+    handlers=(SyncHandlers,),
+    loops=_list_loops,
+    leader_loops=_list_leader_loops,
+    checks=_list_checks,
+)

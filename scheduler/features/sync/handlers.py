@@ -13,9 +13,11 @@ from dray.convert import from_proto, refuse_unknown_fields, to_bytes
 from dray.deploy.images.prepull import PULL_FAILURE_HINT
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.names import RequestId, check_project_name, id_bytes
+from dray.scheduler.access.core.permissions import Right, Rule
+from dray.scheduler.application.feature import Application, Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.commands.writer import WriteHandlers
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
 from dray.scheduler.features.projects.compose.deployer import ComposeDeployer
 from dray.scheduler.features.sync.core import changes
@@ -26,7 +28,7 @@ from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.features.sync.core.status import describe_syncs
 from dray.scheduler.features.sync.core.tree import CommitFiles
 from dray.scheduler.features.sync.git import check_programs
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ListSyncsResponse, SyncCredentials, SyncSpec
@@ -39,22 +41,16 @@ _LOAD_RETRIES_MAX: Final = 60  # one push can start more syncs than the loader q
 _LOAD_RETRY_INTERVAL_S: Final = 1.0
 
 
-class SyncHandlers:
+class SyncHandlers(Handlers):
     """One scheduler's API for syncs."""
 
-    def __init__(
-        self,
-        environment: ApiEnvironment,
-        states: StateProvider,
-        writes: WriteHandlers,
-        deployer: ComposeDeployer,
-    ) -> None:
-        """Store the dependencies."""
-        self.environment = environment
-        self._states = states
-        self._writes = writes
-        self._deployer = deployer
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
+        self.environment = app.environment
+        self._deployer = app.get(ComposeDeployer)
 
+    # The leader accepts it, since it must be able to run it.
+    @Rpc("SetSync", Right.DEPLOY, Routing.LEADER, rules=Rule.GRANTS_ACCESS)
     async def set_sync(self, request: cluster_pb2.SetSyncRequest) -> HandlerResult:
         """Add or replace a sync."""
         project = check_project_name(request.project)
@@ -81,37 +77,41 @@ class SyncHandlers:
             sealed = self.environment.sealer.seal_sync(sync)
             return changes.set_sync(snapshot, sealed, call, may_replace=request.replace)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("ListSyncs", Right.READ, Routing.PREFER_LEADER)
     async def list_syncs(self, request: cluster_pb2.ListSyncsRequest) -> HandlerResult:
         """List syncs with their states."""
         state = self._states.current()
         syncs = await asyncio.to_thread(describe_syncs, state, request.project)
         return HandlerResult(ListSyncsResponse(syncs=syncs), state)
 
+    @Rpc("PauseSync", Right.DEPLOY)
     async def pause_sync(self, request: cluster_pb2.PauseSyncRequest) -> HandlerResult:
         """Pause or resume a sync."""
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return changes.pause_sync(snapshot, request.project, call, is_paused=request.is_paused)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("RunSync", Right.DEPLOY)
     async def run_sync(self, request: cluster_pb2.RunSyncRequest) -> HandlerResult:
         """Request a run of a sync."""
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return changes.run_sync(snapshot, request.project, call, force=request.force)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("RemoveSync", Right.DEPLOY)
     async def remove_sync(self, request: cluster_pb2.RemoveSyncRequest) -> HandlerResult:
         """Remove a sync."""
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return changes.remove_sync(snapshot, request.project, call)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
     # --- for the leader's loop ---
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
-
-import grpc
 
 from dray.addresses import parse_host_port
 from dray.api.v1 import cluster_pb2, types_pb2
@@ -16,18 +15,23 @@ from dray.cluster.upgrade_rules import PROBLEM_CHARS_MAX
 from dray.convert import from_proto, to_proto
 from dray.errors import DrayError, FailedPrecondition, NotFound, NotLeader
 from dray.model import StoreRevision
-from dray.scheduler.api.calls import RpcMiddleware, UnaryRpc, abort_call, error_from_leader
+from dray.scheduler.access.core.permissions import Right, Rule
+from dray.scheduler.application.feature import (
+    Application,
+    Daemon,
+    Feature,
+    Handlers,
+    LeadingDaemon,
+    Loops,
+)
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
-from dray.scheduler.commands.writer import WriteHandlers
-from dray.scheduler.features.containers.relayed import drain_requests, read_opening_message
+from dray.scheduler.features.cluster_backups.feature import build_backup_config
 from dray.scheduler.features.upgrades.bundles import BundleStore
 from dray.scheduler.features.upgrades.core.start import UpgradeRequest, check_bundle, start_upgrade
 from dray.scheduler.features.upgrades.loop import UpgradeLoop
 from dray.scheduler.state.environment import (
-    ApiEnvironment,
     HandlerResult,
-    StateProvider,
-    response_header,
 )
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import UPGRADE_KEY
@@ -46,40 +50,16 @@ __all__ = ["UpgradeService"]
 COPY_TIMEOUT_S: Final = 1_800.0
 COPY_RETRY_INTERVAL_S: Final = 10.0
 PRUNE_INTERVAL_S: Final = 3_600.0
-_DOWNLOAD_METHOD: Final = "/dray.api.v1.ClusterService/DownloadBundle"
 
 
-class UpgradeService:
-    """The upgrades of one scheduler.
+class UpgradeService(Handlers):
+    """The upgrades of one scheduler."""
 
-    Attributes:
-        unary_rpcs: Its unary calls.
-        stream_handlers: Its streaming calls, by name.
-    """
-
-    def __init__(
-        self,
-        environment: ApiEnvironment,
-        states: StateProvider,
-        middleware: RpcMiddleware,
-        writes: WriteHandlers,
-    ) -> None:
-        """Build the handlers."""
-        self._environment = environment
-        self._states = states
-        self._middleware = middleware
-        self._writes = writes
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
         self._loop: UpgradeLoop | None = None
-        directory = environment.scratch_directory
+        directory = app.environment.scratch_directory
         self._store = None if directory is None else BundleStore(directory / "bundles")
-        self.unary_rpcs = (
-            UnaryRpc("StartUpgrade", self._start, needs_leader=True, forward_timeout_s=15.0),
-            UnaryRpc("GetUpgrade", self._get, needs_leader=True),
-        )
-        self.stream_handlers: dict[str, Callable[..., Any]] = {
-            "UploadBundle": self._upload,
-            "DownloadBundle": self._download,
-        }
 
     async def lead(self, loop: UpgradeLoop) -> None:
         """Run the loop of a leader term until cancelled."""
@@ -111,31 +91,18 @@ class UpgradeService:
         """Copy a bundle from any scheduler unless it is here; return whether it is here now."""
         if await self._bundles.has(bundle.sha256):
             return True
+        request = cluster_pb2.DownloadBundleRequest(sha256=bundle.sha256)
         for key, scheduler in snapshot.schedulers.items():
             if key != self._environment.scheduler_id:
                 with contextlib.suppress(DrayError):  # nodes ask all schedulers, and report errors
-                    async with contextlib.aclosing(
-                        self._fetch(scheduler.address, bundle)
-                    ) as chunks:
-                        await self._bundles.store(bundle, chunks)
+                    address = parse_host_port(scheduler.address)
+                    call = self._app.peers.stream(
+                        address, "DownloadBundle", request, COPY_TIMEOUT_S
+                    )
+                    async with contextlib.aclosing(call):
+                        await self._store_bundle(bundle, call)
                     return True
         return False
-
-    async def _fetch(self, address: str, bundle: UpgradeBundle) -> AsyncGenerator[bytes, None]:
-        download: Any = self._middleware.get_channel(parse_host_port(address)).unary_stream(
-            _DOWNLOAD_METHOD,
-            request_serializer=cluster_pb2.DownloadBundleRequest.SerializeToString,
-            response_deserializer=cluster_pb2.DownloadBundleResponse.FromString,
-        )
-        request = cluster_pb2.DownloadBundleRequest(sha256=bundle.sha256)
-        call = download(request, timeout=COPY_TIMEOUT_S)
-        try:
-            async for reply in call:
-                yield reply.archive
-        except grpc.aio.AioRpcError as failure:
-            raise error_from_leader(failure) from failure
-        finally:
-            call.cancel()
 
     @property
     def _bundles(self) -> BundleStore:
@@ -149,34 +116,28 @@ class UpgradeService:
             raise NotLeader("the leader has just changed", hint="try again in a moment")
         return self._loop
 
-    async def _upload(self, requests: AsyncIterator[Any], context: Any) -> Any:
-        try:
-            first = await read_opening_message(requests, "open")
-            with self._middleware.authorize_and_log("UploadBundle", first.open, context) as line:
-                bundle = from_proto(first.open.bundle, UpgradeBundle, name="bundle")
-                check_bundle(bundle)
-                line.add(sha256=bundle.sha256)
-                async with contextlib.aclosing(_read_chunks(requests)) as chunks:
-                    await self._bundles.store(bundle, chunks)
-                snapshot = self._environment.mirror.snapshot
-        except DrayError as error:
-            await drain_requests(requests, context)
-            await abort_call(context, error)
-        header = response_header(self._environment, snapshot, is_observed=False)
+    async def _store_bundle(self, bundle: UpgradeBundle, messages: AsyncIterator[Any]) -> None:
+        async with contextlib.aclosing(_read_chunks(messages)) as chunks:
+            await self._bundles.store(bundle, chunks)
+
+    @Rpc("UploadBundle", Right.ADMINISTER)
+    async def _upload(self, opened: Any, requests: AsyncIterator[Any]) -> Any:
+        bundle = from_proto(opened.bundle, UpgradeBundle, name="bundle")
+        check_bundle(bundle)
+        await self._store_bundle(bundle, requests)
+        header = self._build_header(is_observed=False)
         return cluster_pb2.UploadBundleResponse(header=to_proto(header, types_pb2.ResponseHeader))
 
-    async def _download(self, request: Any, context: Any) -> AsyncIterator[Any]:
-        try:
-            with self._middleware.authorize_and_log("DownloadBundle", request, context):
-                bundles = _list_bundles(self._environment.mirror.snapshot)
-                if all(bundle.sha256 != request.sha256 for bundle in bundles):
-                    raise NotFound("the latest upgrade has no such bundle")
-                async with contextlib.aclosing(self._bundles.read(request.sha256)) as chunks:
-                    async for chunk in chunks:
-                        yield cluster_pb2.DownloadBundleResponse(archive=chunk)
-        except DrayError as error:
-            await abort_call(context, error)
+    @Rpc("DownloadBundle", Right.ADMINISTER, rules=Rule.ANY_NODE)
+    async def _download(self, request: Any) -> AsyncIterator[Any]:
+        bundles = _list_bundles(self._environment.mirror.snapshot)
+        if all(bundle.sha256 != request.sha256 for bundle in bundles):
+            raise NotFound("the latest upgrade has no such bundle")
+        async with contextlib.aclosing(self._bundles.read(request.sha256)) as chunks:
+            async for chunk in chunks:
+                yield cluster_pb2.DownloadBundleResponse(archive=chunk)
 
+    @Rpc("StartUpgrade", Right.ADMINISTER, Routing.LEADER, forward_timeout_s=15.0)
     async def _start(self, request: cluster_pb2.StartUpgradeRequest) -> HandlerResult:
         bundles = tuple(from_proto(item, UpgradeBundle, name="bundles") for item in request.bundles)
         facts = await self._leading.collect_facts(self._environment.mirror.snapshot, with_etcd=True)
@@ -196,11 +157,12 @@ class UpgradeService:
                 StartUpgradeResponse(upgrade=upgrade),
             )
 
-        result = await self._writes.commit_or_dry_run(request, draft)
+        result = await self._writer.commit_or_dry_run(request, draft)
         if facts.is_etcd_managed or request.rollback:
             return result
         return replace(result, warnings=("the external etcd is neither backed up nor upgraded",))
 
+    @Rpc("GetUpgrade", Right.INSPECT, Routing.LEADER)
     async def _get(self, _: cluster_pb2.GetUpgradeRequest) -> HandlerResult:
         state = self._states.current()
         upgrade = state.snapshot.upgrade
@@ -227,3 +189,20 @@ async def _read_chunks(requests: AsyncIterator[Any]) -> AsyncGenerator[bytes, No
 def _list_bundles(snapshot: Snapshot) -> tuple[UpgradeBundle, ...]:
     upgrade = snapshot.upgrade
     return () if upgrade is None else (*upgrade.bundles, *upgrade.previous_bundles)
+
+
+def _list_loops(daemon: Daemon) -> Loops:
+    return {"bundles": daemon.app.get(UpgradeService).sync_bundles}
+
+
+def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
+    app, backups = daemon.app, build_backup_config(daemon)
+    loop = UpgradeLoop(
+        app.environment, daemon.streams, daemon.term.fence, daemon.etcd.members, backups
+    )
+    return {"upgrades": partial(app.get(UpgradeService).lead, loop)}
+
+
+UPGRADES: Final = Feature(
+    handlers=(UpgradeService,), loops=_list_loops, leader_loops=_list_leader_loops
+)

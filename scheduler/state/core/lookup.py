@@ -6,7 +6,7 @@ A missing object raises NotFound with a hint at what exists; an unreadable recor
 from __future__ import annotations
 
 import dataclasses
-from typing import Final
+from typing import Any, Final
 
 from dray.cluster.etcd_directories import OWN_FOLDER
 from dray.cluster.ports import STORE_PORT
@@ -34,6 +34,15 @@ _MANAGER_DIRECTORY: Final = OWN_FOLDER.rpartition("/")[0]
 _MANAGED_ETCDCTL_FLAGS: Final = (
     f"--endpoints https://127.0.0.1:{STORE_PORT} --cacert {_MANAGER_DIRECTORY}/store-ca.pem "
     f"--cert {_MANAGER_DIRECTORY}/store.pem --key {_MANAGER_DIRECTORY}/store.key"
+)
+
+_PROJECT_FIELD_PATHS: Final = (  # where requests name their project
+    ("project",),
+    ("query", "project"),
+    ("start", "target", "project"),
+    ("options", "target", "project"),
+    ("options", "volume", "project"),
+    ("target", "target", "project"),
 )
 
 
@@ -173,3 +182,15 @@ def refuse_if_unreadable(
             f"backup, or delete the value with `etcdctl del {key}`; with managed etcd, run it on "
             f"a manager and add `{_MANAGED_ETCDCTL_FLAGS}`",
         )
+
+
+def project_of_request(request: Any) -> str:
+    """Return the project that a call concerns; empty: none, or only its task's id is known."""
+    for path in _PROJECT_FIELD_PATHS:
+        value = request
+        for name in path:
+            value = getattr(value, name, None)
+        name = value if isinstance(value, str) else getattr(value, "name", "")
+        if name:
+            return str(name)
+    return ""

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from typing import TypeAlias
 
 from dray.views import Problem
 
@@ -30,3 +32,7 @@ class Symptom:
     def key(self) -> ProblemKey:
         """Return what identifies its problem."""
         return self.topic, self.problem.subject
+
+
+Checks: TypeAlias = Mapping[str, Callable[[], Iterable[Symptom]]]
+"""By the name under which a check is reported if it crashes."""

@@ -39,8 +39,13 @@ from dray.model import (
 from dray.names import NodeId, RandomIds, SchedulerId, TaskId
 from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
-from dray.scheduler.api.service import ClusterService
+from dray.scheduler.api.service import add_cluster_service
+from dray.scheduler.application.feature import Application
+from dray.scheduler.features.alerts.feature import AlertService
+from dray.scheduler.features.sync.handlers import SyncHandlers
+from dray.scheduler.features.volumes.handlers.calls import OperationCalls
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
+from dray.scheduler.server import FEATURES
 from dray.scheduler.state.core.interfaces import (
     LeaderInfo,
     LeaderState,
@@ -236,12 +241,14 @@ class ApiScheduler:
         issued = self.certificates
         bound = server(self.address, issued.server_tls if issued else None)
         self.address = bound.address
-        service = ClusterService(
+        app = Application(
             environment,
             lambda address: client_channel(address, issued.client_tls() if issued else None),
+            FEATURES,
         )
-        self.syncs, self.volumes, self.alerts = service.syncs, service.volumes, service.alerts
-        service.add_to(bound.server)
+        self.environment, self.syncs = environment, app.get(SyncHandlers)
+        self.volumes, self.alerts = app.get(OperationCalls), app.get(AlertService)
+        add_cluster_service(bound.server, app)
         loops = [self.mirror.run()]
         if issued is not None:
             loops.append(issued.run(self.mirror, SystemClock()))
@@ -253,7 +260,7 @@ class ApiScheduler:
             yield
         finally:
             await bound.server.stop(0.1)
-            await service.close()
+            await app.peers.close()
             for task in running:
                 task.cancel()
             await asyncio.wait(running)

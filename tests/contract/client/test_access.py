@@ -20,13 +20,14 @@ from dray.client import Write
 from dray.clock import SystemClock
 from dray.errors import DrayError, ErrorCode, PermissionDenied, Unavailable
 from dray.model import Availability
-from dray.scheduler.access.core.permissions import RIGHT_BY_RPC, RIGHTS_BY_ROLE, Right
+from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.events import desired_state_events
 from dray.tls import Tls, client_channel
 from dray.views import ImageFetch, Role, TokenKind, User
 from tests.builders import a_service, node_id
 from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.rpcs import RIGHT_BY_RPC
 
 NOW_S = SystemClock().unix_s()
 METHODS = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods

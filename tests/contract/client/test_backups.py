@@ -333,8 +333,8 @@ async def test_a_hanging_hook_does_not_stop_the_expiry(monkeypatch):
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
     monkeypatch.setattr(admission, "SLOW_AFTER_S", 0.0)
     async with shop("@hourly") as (made, _, nodes):
-        mirror, activity = made.first.mirror, made.first.volumes._jobs.activity
-        runner = made.first.volumes._calls.leader.runner
+        mirror, activity = made.first.mirror, made.first.volumes.backups.activity
+        runner = made.first.volumes.leader.runner
         expiry_ended = asyncio.Event()
 
         async def hang(job):

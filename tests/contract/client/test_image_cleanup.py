@@ -52,7 +52,7 @@ async def clean_up(made: Cluster, used_bytes: int, *images: StoredImage) -> list
     node = replace(node, info=info, usage=NodeUsage(disk_bytes=used_bytes))
     made.observed = replace(made.observed, nodes={node_id(1): node})
     made.lead()
-    await ImageCleanup(replace(made.first.syncs.environment, relays=Node()), 80).poll()
+    await ImageCleanup(replace(made.first.environment, relays=Node()), 80).poll()
     return removed
 
 

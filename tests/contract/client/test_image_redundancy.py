@@ -45,7 +45,7 @@ async def test_a_second_copy_is_made_once():
         await with_nodes(made, 4)
         await client.apply_project(project_of(a_service(image="web:dray-0123456789ab")))
         nodes = Nodes(1, 4)
-        redundancy = ImageRedundancy(replace(made.first.syncs.environment, relays=nodes))
+        redundancy = ImageRedundancy(replace(made.first.environment, relays=nodes))
         await redundancy.poll()
         assert not nodes.asked
         left = {node: seen for node, seen in made.observed.nodes.items() if node != node_id(4)}
@@ -64,7 +64,7 @@ async def test_a_pruned_copy_of_the_running_image_is_restored():
             await client.apply_project(project_of(a_service(image=image)))
         await write_rollout(made, RolloutState.ROLLED_BACK, 1, 2)
         nodes, clock = Nodes(1, 3), SimpleNamespace(monotonic_s=lambda: 0.0)
-        environment = replace(made.first.syncs.environment, relays=nodes, clock=clock)
+        environment = replace(made.first.environment, relays=nodes, clock=clock)
         redundancy = ImageRedundancy(environment)
         await redundancy.poll()
         nodes.holders.remove(node_id(3))

@@ -655,7 +655,7 @@ async def test_templates_are_checked_beside_the_event_loop(
         threads.append(threading.current_thread() is threading.main_thread())
         check_project(spec)
 
-    monkeypatch.setattr("dray.scheduler.commands.writer.check_project", noting)
+    monkeypatch.setattr("dray.scheduler.features.projects.writes.check_project", noting)
     plain = ConfigSpec("c", "shop_c", content=b"{{.Service.Name}}")
     async with cluster() as made, made.client() as client:
         for config in (plain, replace(plain, template_driver="golang")):

@@ -49,11 +49,7 @@ async def following(made, folder):
         loops.append(own.run(each.mirror, SystemClock()))
     first = made.first
     fence = Compare(keys.LEADER_KEY, CompareField.MOD_REVISION, StoreRevision(0))
-    loops.append(
-        reencrypt_secrets(
-            first.store, first.mirror, first.sealer, fence, SystemClock(), get_logger("keys")
-        )
-    )
+    loops.append(reencrypt_secrets(first.environment, fence))
     tasks = [asyncio.create_task(each) for each in loops]
     try:
         yield files

@@ -236,7 +236,7 @@ async def test_sops_files_are_decrypted(remote, tmp_path, monkeypatch):
         assert "--age-key" in (await rig.add(files, files=paths)).problems[0]
         assert not (await rig.add({}, "", SyncCredentials(age_key="right"), files=paths)).problems
         assert rig.snapshot.services[WEB].spec.task.container.environment == (EnvVar("A", "b"),)
-        contents = ProjectContentStore(rig.made.first.syncs.environment)
+        contents = ProjectContentStore(rig.made.first.environment)
         assert await contents.read_content("shop", ContentKind.SECRET, "pw") == b"plain"
 
 

@@ -43,7 +43,9 @@ from dray.node.certificate.scheduler_client import SchedulerCertificateClient, p
 from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
 from dray.scheduler.api.managers import ManagerService
-from dray.scheduler.api.service import ClusterService
+from dray.scheduler.api.service import add_cluster_service
+from dray.scheduler.application.feature import Application
+from dray.scheduler.server import FEATURES
 from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -163,8 +165,8 @@ async def secure() -> AsyncIterator[Secure]:
         certificates=certificates,
     )
     bound = server(HostPort("127.0.0.1", 0), certificates.server_tls)
-    api = ClusterService(environment, lambda address: client_channel(address, None))
-    api.add_to(bound.server)
+    app = Application(environment, lambda address: client_channel(address, None), FEATURES)
+    add_cluster_service(bound.server, app)
     cluster.service.add_to(bound.server, callers)
     ManagerService(callers, lambda: cluster.mirror.snapshot.cluster, AsyncMock()).add_to(
         bound.server
@@ -180,7 +182,7 @@ async def secure() -> AsyncIterator[Secure]:
         tasks.pop().cancel()
         cluster.service.end_term()
         await bound.server.stop(None)
-        await api.close()
+        await app.peers.close()
         for task in tasks:
             task.cancel()
         await asyncio.wait(tasks)

@@ -10,15 +10,16 @@ from dray.names import ID_BYTES
 from dray.scheduler.commands.commit import Committer, WriteIntent
 from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.writer import request_id_of
-from dray.scheduler.features.volumes.handlers import moves, replication
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
+from dray.scheduler.features.volumes.handlers.moves import MoveHandlers
+from dray.scheduler.features.volumes.handlers.replication import ReplicationHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from tests.builders import PROJECT, CountingIds
 
 
 class _Writes:
-    """The part of `WriteHandlers` that the handlers use, on the real `Committer`."""
+    """The part of `Writer` that the handlers use, on the real `Committer`."""
 
     def __init__(self, environment) -> None:
         self._environment = environment
@@ -47,11 +48,16 @@ class SimApi:
     def __init__(self, environment, leader, jobs, world) -> None:
         """Build the handlers."""
         self._world, self._mirror = world, environment.mirror
-        self._calls = OperationCalls(environment, _Writes(environment))
-        self._calls.last_leader = leader
-        states = SimpleNamespace(current=lambda: self._mirror)
-        self._backups = VolumeBackupHandlers(jobs, states, self._calls)
-        self._snapshots = SnapshotHandlers(states, None, self._calls)
+        app = SimpleNamespace(
+            environment=environment,
+            writer=_Writes(environment),
+            states=SimpleNamespace(current=lambda: self._mirror),
+            get=lambda _: self._calls,
+        )
+        self._calls = OperationCalls(app)
+        self._calls.last_leader, self._calls.backups = leader, jobs
+        self._backups, self._snapshots = VolumeBackupHandlers(app), SnapshotHandlers(app)
+        self._moves, self._replication = MoveHandlers(app), ReplicationHandlers(app)
 
     def new_write(self):
         """Return the options of a new call."""
@@ -67,14 +73,14 @@ class SimApi:
         request = rpc.PromoteReplicaRequest(
             write=write, project=PROJECT, volume="data", node=node, is_recovery=is_recovery
         )
-        return await self._collect(replication.promote_replica, self._calls, request)
+        return await self._collect(self._replication.promote_replica, request)
 
     async def transfer(self, write, *, node):
         """Move the plain volume."""
         request = rpc.TransferVolumeRequest(
             write=write, project=PROJECT, volume=f"{PROJECT}_data", node=node
         )
-        return await self._collect(moves.transfer_volume, self._calls, request)
+        return await self._collect(self._moves.transfer_volume, request)
 
     async def revert(self, write):
         """Revert the project with its data."""
@@ -116,4 +122,4 @@ class SimApi:
     async def cancel(self, volume):
         """End the operation on a volume."""
         request = rpc.CancelVolumeOperationRequest(project=PROJECT, volume=volume)
-        return await self._collect(moves.cancel_operation, self._calls, request)
+        return await self._collect(self._moves.cancel_operation, request)

@@ -6,29 +6,30 @@ import asyncio
 import dataclasses
 import io
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from dray.api.v1 import cluster_pb2, spec_pb2
-from dray.convert import from_proto, to_proto
+from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.prepull import prepull_images
-from dray.errors import DrayError
+from dray.errors import DrayError, InvalidRequest
 from dray.model import ProjectSpec
-from dray.scheduler.api.calls import RpcMiddleware
+from dray.scheduler.access.core.permissions import Right, Rule
+from dray.scheduler.application.feature import Application, Handlers
+from dray.scheduler.application.rpc import CURRENT_CALL, Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
-from dray.scheduler.commands.writer import ApplyDrafter, WriteHandlers
-from dray.scheduler.features.containers.relayed import StreamHandlers
+from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
 from dray.scheduler.features.projects.compose.image_calls import SchedulerImageCalls
 from dray.scheduler.features.projects.compose.loader import BundleLoader
-from dray.scheduler.features.projects.reads import ReadHandlers
+from dray.scheduler.features.projects.writes import ApplyDrafter, ProjectWriteHandlers
 from dray.scheduler.state.core.lookup import project_spec
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
-from dray.views import ApplyProjectResponse
+from dray.scheduler.state.environment import HandlerResult
+from dray.views import ApplyComposeResponse, ApplyProjectResponse, ProjectFile
 
 __all__ = ["ComposeDeployer"]
 
+LIST_ITEMS_MAX: Final = 2_000  # of each list in a request; they are decoded on the event loop
 _DRY_RUN_TIMEOUT_S: Final = 15.0
 _PULL_TIMEOUT_S: Final = 300.0  # then the rollout starts anyway; clients allow 400 s for the call
 
@@ -48,29 +49,39 @@ class _WarningCollector:
         return [text for line in lines if (text := line.partition("warning: ")[2])]
 
 
-class ComposeDeployer:
+class ComposeDeployer(Handlers):
     """Deploys bundles on any scheduler: call `load`, then `apply`.
 
     Each takes `authorize`, which gets the project's name and raises if the caller may not change
     it. Both can take seconds, in which the caller may lose that right.
     """
 
-    def __init__(
-        self,
-        environment: ApiEnvironment,
-        states: StateProvider,
-        middleware: RpcMiddleware,
-        reads: ReadHandlers,
-        writes: WriteHandlers,
-        streams: StreamHandlers,
-    ) -> None:
-        """Store the dependencies."""
-        self._environment = environment
-        self._states = states
-        self._middleware = middleware
-        self._writes = writes
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
         self._loader = BundleLoader()
-        self._make_calls = partial(SchedulerImageCalls, environment, middleware, reads, streams)
+
+    # It is authorized again for its project, once the files are loaded.
+    @Rpc("ApplyCompose", Right.DEPLOY, Routing.LOCAL, rules=Rule.NO_PROJECT)
+    async def apply_compose(self, request: cluster_pb2.ApplyComposeRequest) -> HandlerResult:
+        """Load the request's files and apply their project, or preview the result."""
+        bundle = _parse_bundle(request)
+        intent = WriteIntent.from_request(request_id_of(request.write), request)
+        options = cluster_pb2.ApplyProjectRequest(
+            header=request.header,
+            write=request.write,
+            remove_absent_services=request.remove_absent_services,
+            registry_credentials=request.registry_credentials,
+            force_replace=request.force_replace,
+        )
+        authorize_project = CURRENT_CALL.get().authorize_project
+        loaded = await self.load(bundle, request.header.caller, authorize_project)
+        result = await self.apply(
+            loaded, options, dataclasses.replace(intent, method="ApplyProject"), authorize_project
+        )
+        applied = result.reply
+        fields = {field.name: getattr(applied, field.name) for field in dataclasses.fields(applied)}
+        response = ApplyComposeResponse(**fields, project=loaded.project.name)
+        return dataclasses.replace(result, reply=response)
 
     async def load(
         self, bundle: ComposeBundle, caller: str, authorize: Callable[[str], None]
@@ -104,7 +115,7 @@ class ComposeDeployer:
                 `source`.
             intent: Makes it idempotent; its method is "ApplyProject".
             authorize: See the class.
-            draft_apply: As in `WriteHandlers.apply_spec`.
+            draft_apply: As in `ProjectWriteHandlers.apply_spec`.
 
         Raises:
             DrayError: It was refused; with file and line if a Compose field is the cause.
@@ -116,7 +127,7 @@ class ComposeDeployer:
         output = _WarningCollector()
         try:
             # A retry must get the first result, even if the registry is down by now.
-            result = None if request.write.dry_run else await self._writes.find_result(intent)
+            result = None if request.write.dry_run else await self._writer.find_result(intent)
             if result is None:
                 project = await self._prepare_images(loaded, request, output)
                 authorize(project.name)
@@ -134,7 +145,7 @@ class ComposeDeployer:
         output: _WarningCollector,
     ) -> ProjectSpec:
         """Pin the images, and pull the new ones: a misspelt tag must not stop a container."""
-        calls, clock = self._make_calls(request.header), self._environment.clock
+        calls, clock = SchedulerImageCalls(self._app, request.header), self._environment.clock
         logins = {login.registry: login.auth for login in request.registry_credentials}
         project = await pin_images(
             calls, loaded.project, logins, output.warn, pull=loaded.pull, clock=clock
@@ -152,9 +163,11 @@ class ComposeDeployer:
     ) -> HandlerResult:
         if not request.write.dry_run or self._environment.remote_leader() is None:
             await self._states.update_index()
-            return await self._writes.apply_spec(request, project, intent, draft_apply)
+            return await self._app.get(ProjectWriteHandlers).apply_spec(
+                request, project, intent, draft_apply
+            )
         request.project.CopyFrom(await asyncio.to_thread(to_proto, project, spec_pb2.ProjectSpec))
-        message = await self._middleware.call_leader("ApplyProject", request, _DRY_RUN_TIMEOUT_S)
+        message = await self._app.peers.call_leader("ApplyProject", request, _DRY_RUN_TIMEOUT_S)
         response = await asyncio.to_thread(from_proto, message, ApplyProjectResponse)
         return HandlerResult(response, self._states.current(), response.header.warnings)
 
@@ -169,3 +182,30 @@ def _add_position(error: DrayError, loaded: LoadedBundle) -> None:
         error.message = f"{position}: {error.message}"
         parts = {name: str(value) for name, value in dataclasses.asdict(position).items()}
         error.context = {**parts, **error.context}
+
+
+def _parse_bundle(request: cluster_pb2.ApplyComposeRequest) -> ComposeBundle:
+    for field, value in request.ListFields():
+        if field.is_repeated and len(value) > LIST_ITEMS_MAX:
+            message = f"{field.name} has {len(value)} items; the limit is {LIST_ITEMS_MAX}"
+            raise InvalidRequest(message, context={"field": field.name})
+    options = cluster_pb2.ApplyComposeRequest()
+    options.CopyFrom(request)
+    options.ClearField("header")  # a newer client may add to it
+    refuse_unknown_fields(options, name="request")
+    if not request.files:
+        raise InvalidRequest("files is empty", context={"field": "files"})
+    if request.pull not in ("", "always", "missing"):
+        raise InvalidRequest("pull must be always, missing or empty", context={"field": "pull"})
+    return ComposeBundle(
+        files=tuple(from_proto(file, ProjectFile, name="files") for file in request.files),
+        compose_files=tuple(request.compose_files),
+        project_name=request.project,
+        project_directory=request.project_directory,
+        env_files=tuple(request.env_files),
+        profiles=tuple(request.profiles),
+        variables={pair.key: pair.value for pair in request.variables},
+        allow_ignored=request.allow_ignored,
+        force_replace=request.force_replace,
+        pull=request.pull,
+    )

@@ -12,8 +12,9 @@ from dray.convert import PAGE_ITEMS_MAX, from_proto
 from dray.convert.fields import LIST_ITEMS_MAX
 from dray.errors import InvalidRequest, PermissionDenied, Unavailable
 from dray.names import check_project_name
-from dray.scheduler.access.core.permissions import may_change
+from dray.scheduler.access.core.permissions import Right, may_change
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
+from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.writer import request_id_of
@@ -27,14 +28,15 @@ from dray.scheduler.features.volumes.backups.core.volumes import (
     refuse_if_per_replica,
     require_pin,
 )
-from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.features.volumes.core.recovery import lost_volume_warnings
-from dray.scheduler.features.volumes.handlers.calls import OperationCalls, draft_operation
-from dray.scheduler.features.volumes.handlers.streaming import Emit
+from dray.scheduler.features.volumes.handlers.calls import (
+    VolumeHandlers,
+    draft_operation,
+)
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.state.environment import HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -53,17 +55,10 @@ __all__ = ["VolumeBackupHandlers", "find_permitted_volume"]
 _NAME_CHARS_MAX: Final = 1_024
 
 
-class VolumeBackupHandlers:
+class VolumeBackupHandlers(VolumeHandlers):
     """One scheduler's API for the backups of volumes."""
 
-    def __init__(
-        self, operations: BackupOperations, states: StateProvider, calls: OperationCalls
-    ) -> None:
-        """Store the dependencies."""
-        self._operations = operations
-        self._states = states
-        self._calls = calls
-
+    @Rpc("ListProtectedVolumes", Right.READ, Routing.PREFER_LEADER)
     async def list_protected(
         self, request: cluster_pb2.ListProtectedVolumesRequest
     ) -> HandlerResult:
@@ -79,6 +74,7 @@ class VolumeBackupHandlers:
         listed = tuple(islice(volumes, LIST_ITEMS_MAX))
         return HandlerResult(ListProtectedVolumesResponse(volumes=listed), state)
 
+    @Rpc("ListBackups", Right.DEPLOY, Routing.LEADER)
     async def list_backups(self, request: cluster_pb2.ListBackupsRequest, emit: Emit) -> None:
         """List the backups of a volume, or of all volumes of a project."""
         snapshot, project = self._states.current().snapshot, check_project_name(request.project)
@@ -98,6 +94,7 @@ class VolumeBackupHandlers:
             for first in range(0, len(backups), PAGE_ITEMS_MAX):
                 emit(ListBackupsResponse(backups=tuple(backups[first : first + PAGE_ITEMS_MAX])))
 
+    @Rpc("BackUpVolume", Right.DEPLOY, Routing.LEADER)
     async def back_up(self, request: cluster_pb2.BackUpVolumeRequest, emit: Emit) -> None:
         """Back up a volume now."""
         volume = self._find_volume(request, request.project, request.volume)
@@ -116,6 +113,7 @@ class VolumeBackupHandlers:
             lambda saved: emit(BackUpVolumeResponse(saved=saved)),
         )
 
+    @Rpc("VerifyBackup", Right.DEPLOY, Routing.LEADER)
     async def verify(self, request: cluster_pb2.VerifyBackupRequest, emit: Emit) -> None:
         """Run a service's health check on a backup."""
         volume = self._find_volume(request, request.project, request.volume)
@@ -132,6 +130,7 @@ class VolumeBackupHandlers:
             raise Unavailable("another leader has verified the backup", hint="see `dray volume ls`")
         emit(VerifyBackupResponse(backup=report.verified[0], summary=report.verified[1]))
 
+    @Rpc("RestoreVolume", Right.DEPLOY, Routing.LEADER)
     async def restore(self, request: cluster_pb2.RestoreVolumeRequest, emit: Emit) -> None:
         """Restore a volume on a node, and make that copy the current one."""
         calls, volume = self._calls, self._find_volume(request, request.project, request.volume)

@@ -9,16 +9,23 @@ from typing import Any, Final
 
 from dray.access.identity import parse_user_name
 from dray.errors import NotLeader
+from dray.model import Epoch
+from dray.scheduler.application.feature import Application, Handlers, Loops
 from dray.scheduler.commands.commit import WriteIntent
+from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
-from dray.scheduler.commands.writer import WriteHandlers, request_id_of
+from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.volumes.attempt import Report
+from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
+from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.core.operations import begin, raise_if_failed
 from dray.scheduler.features.volumes.leadership import VolumeLeader
+from dray.scheduler.features.volumes.term import Term
+from dray.scheduler.nodes.image_pulls import ImagePuller
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.interface import Compare
 from dray.views import SavedBackup, TransferProgress
 
 __all__ = ["OperationCalls", "draft_operation"]
@@ -45,11 +52,20 @@ class OperationCalls:
         last_leader: The parts of this scheduler's present or last term; None: it has had none.
     """
 
-    def __init__(self, environment: ApiEnvironment, writes: WriteHandlers) -> None:
-        """Start without a term."""
-        self.environment = environment
+    def __init__(self, app: Application) -> None:
+        self.environment = app.environment
+        self.backups = BackupOperations(app.environment)
+        self.cluster_backups = ClusterStateBackups(self.backups)
         self.last_leader: VolumeLeader | None = None
-        self._writes = writes
+        self._writer = app.writer
+
+    def begin_term(self, fence: Compare, epoch: Epoch) -> Loops:
+        """Return the leader's loops; `fence` holds while this scheduler leads."""
+        environment = self.environment
+        images = ImagePuller(environment.relays, ProjectContentStore(environment).read_credentials)
+        term = Term(environment, fence, epoch, images)
+        self.last_leader = VolumeLeader(term, self.backups, self.cluster_backups)
+        return self.last_leader.loops
 
     @property
     def leader(self) -> VolumeLeader:
@@ -67,7 +83,7 @@ class OperationCalls:
         if request.write.dry_run:
             return None
         intent = WriteIntent.from_request(request_id_of(request.write), request)
-        result = await self._writes.find_result(intent)
+        result = await self._writer.find_result(intent)
         return None if result is None else result.reply
 
     async def store(
@@ -75,7 +91,7 @@ class OperationCalls:
     ) -> Any:
         """Commit a draft exactly once, or preview it; return its reply."""
         view = self.leader.term.view()
-        result = await self._writes.commit_or_dry_run(
+        result = await self._writer.commit_or_dry_run(
             request,
             lambda snapshot, call: draft(replace(view, snapshot=snapshot), call),
             is_large=True,
@@ -120,3 +136,12 @@ class OperationCalls:
         operation = await self.leader.runner.follow(key, operation_id, poll)
         raise_if_failed(operation)
         return operation
+
+
+class VolumeHandlers(Handlers):
+    """The base of the handlers that start or observe operations."""
+
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
+        self._calls = app.get(OperationCalls)
+        self._operations = self._calls.backups

@@ -12,9 +12,9 @@ from dray.convert import from_proto
 from dray.errors import DrayError, FailedPrecondition, PermissionDenied
 from dray.model import StoreRevision
 from dray.names import check_project_name
-from dray.scheduler.access.core.permissions import may_change
+from dray.scheduler.access.core.permissions import Right, may_change
 from dray.scheduler.access.core.policy.enforcement import find_tenant
-from dray.scheduler.api.calls import RpcMiddleware
+from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.writer import request_id_of
@@ -24,11 +24,13 @@ from dray.scheduler.features.volumes.core.forks import check_fork
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.features.volumes.core.releases import draft_data_revert, list_project_groups
 from dray.scheduler.features.volumes.handlers.backups import find_permitted_volume
-from dray.scheduler.features.volumes.handlers.calls import OperationCalls, draft_operation
-from dray.scheduler.features.volumes.handlers.streaming import Emit
+from dray.scheduler.features.volumes.handlers.calls import (
+    VolumeHandlers,
+    draft_operation,
+)
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.state.environment import HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.views import (
     ForkVolumeResponse,
@@ -42,16 +44,8 @@ __all__ = ["SNAPSHOT_CALL_TIMEOUT_S", "SnapshotHandlers"]
 SNAPSHOT_CALL_TIMEOUT_S: Final = releases.SNAPSHOT_TIMEOUT_S + releases.FOLLOW_UP_TIMEOUT_S + 1.0
 
 
-class SnapshotHandlers:
+class SnapshotHandlers(VolumeHandlers):
     """One scheduler's API for the snapshots of replicated volumes."""
-
-    def __init__(
-        self, states: StateProvider, middleware: RpcMiddleware, calls: OperationCalls
-    ) -> None:
-        """Store the dependencies."""
-        self._states = states
-        self._middleware = middleware
-        self._calls = calls
 
     async def request_snapshot(
         self, request: cluster_pb2.SnapshotProjectRequest
@@ -60,18 +54,20 @@ class SnapshotHandlers:
         try:
             if self._calls.environment.remote_leader() is None:
                 return await releases.snapshot_project(self._calls.leader.term, request.project)
-            message = await self._middleware.call_leader(
+            message = await self._app.peers.call_leader(
                 "SnapshotProject", request, SNAPSHOT_CALL_TIMEOUT_S
             )
             return from_proto(message, SnapshotProjectResponse)
         except DrayError as error:
             return SnapshotProjectResponse(problem=error.message)
 
+    @Rpc("SnapshotProject", Right.DEPLOY, Routing.LEADER, forward_timeout_s=SNAPSHOT_CALL_TIMEOUT_S)
     async def snapshot(self, request: cluster_pb2.SnapshotProjectRequest) -> HandlerResult:
         """Take a snapshot of a project's replicated volumes."""
         project, term = check_project_name(request.project), self._calls.leader.term
         return HandlerResult(await releases.snapshot_project(term, project), self._states.current())
 
+    @Rpc("RevertProjectData", Right.DEPLOY, Routing.LEADER)
     async def revert(self, request: cluster_pb2.RevertProjectDataRequest, emit: Emit) -> None:
         """Store the revert of a project's services and data, and wait until that is in place."""
         calls, project = self._calls, check_project_name(request.project)
@@ -116,6 +112,7 @@ class SnapshotHandlers:
         await releases.require_built_images(term, project, reply.services)
         return reply if request.write.dry_run else await self._calls.store(request, draft)
 
+    @Rpc("ForkVolume", Right.DEPLOY, Routing.LEADER)
     async def fork(self, request: cluster_pb2.ForkVolumeRequest, emit: Emit) -> None:
         """Make a volume a copy of a replicated one."""
         calls, warnings = self._calls, list[str]()

@@ -10,14 +10,13 @@ from dray.convert import from_proto, refuse_unknown_fields, to_bytes
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import NodeRecord
 from dray.names import RequestId
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.commands.writer import WriteHandlers
-from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
 from dray.scheduler.features.volumes.backups.core import targets
 from dray.scheduler.features.volumes.backups.core.status import describe_targets
-from dray.scheduler.features.volumes.backups.operations import BackupOperations
-from dray.scheduler.features.volumes.handlers.streaming import Emit
-from dray.scheduler.state.environment import HandlerResult, StateProvider
+from dray.scheduler.features.volumes.handlers.calls import VolumeHandlers
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
@@ -33,22 +32,10 @@ __all__ = ["TargetHandlers"]
 _CREDENTIALS_BYTES_MAX: Final = 65_536
 
 
-class TargetHandlers:
+class TargetHandlers(VolumeHandlers):
     """One scheduler's API for backup targets."""
 
-    def __init__(
-        self,
-        operations: BackupOperations,
-        cluster: ClusterStateBackups,
-        states: StateProvider,
-        writes: WriteHandlers,
-    ) -> None:
-        """Store the dependencies."""
-        self._operations = operations
-        self._cluster = cluster
-        self._states = states
-        self._writes = writes
-
+    @Rpc("SetBackupTarget", Right.ADMINISTER, Routing.LEADER)
     async def set_target(self, request: cluster_pb2.SetBackupTargetRequest, emit: Emit) -> None:
         """Create or open a repository, and only then store its target."""
         if request.credentials.ByteSize() > _CREDENTIALS_BYTES_MAX:
@@ -81,7 +68,7 @@ class TargetHandlers:
                 lambda progress: emit(SetBackupTargetResponse(progress=progress)),
                 reports.append,
             )
-        await self._writes.commit_or_dry_run(request, draft)
+        await self._writer.commit_or_dry_run(request, draft)
         emit(SetBackupTargetResponse(summary=reports[-1].summary if reports else "not opened"))
 
     def _choose_setup_node(self, url: str) -> NodeRecord:
@@ -93,23 +80,26 @@ class TargetHandlers:
             raise Unavailable("no manager's node daemon is ready", hint="see `dray node ls`")
         return nodes[0]
 
+    @Rpc("ListBackupTargets", Right.READ)
     async def list_targets(self, _: cluster_pb2.ListBackupTargetsRequest) -> HandlerResult:
         """List the targets."""
         state = self._states.current()
         listed = tuple(describe_targets(state.snapshot))
         return HandlerResult(ListBackupTargetsResponse(targets=listed), state)
 
+    @Rpc("RemoveBackupTarget", Right.ADMINISTER)
     async def remove_target(self, request: cluster_pb2.RemoveBackupTargetRequest) -> HandlerResult:
         """Remove a target."""
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return targets.remove_target(snapshot, request.name, call, force=request.force)
 
-        return await self._writes.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(request, draft)
 
+    @Rpc("BackUpCluster", Right.ADMINISTER, Routing.LEADER)
     async def back_up_cluster(self, request: cluster_pb2.BackUpClusterRequest, emit: Emit) -> None:
         """Save the cluster's state now."""
-        saved = await self._cluster.back_up(
+        saved = await self._calls.cluster_backups.back_up(
             targets.find_target(self._states.current().snapshot, request.target),
             lambda progress: emit(BackUpClusterResponse(progress=progress)),
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,14 +11,12 @@ from dray.access.identity import Identity, IdentityKind
 from dray.api.v1 import cluster_pb2
 from dray.cluster.docker_sockets import Access
 from dray.errors import PermissionDenied
-from dray.scheduler.access.core.permissions import (
-    RIGHT_BY_RPC,
-    Caller,
-    authorize,
-    may_change,
-    may_see,
-)
+from dray.scheduler.access.core.permissions import Caller, may_change, may_see
+from dray.scheduler.api.service import add_cluster_service
+from dray.scheduler.features.ingress.feature import INGRESS
+from dray.scheduler.server import FEATURES
 from dray.views import Role, User
+from tests.rpcs import RIGHT_BY_RPC, RPC_BY_NAME
 
 RPCS = frozenset(cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name)
 JOINING = {"Join", "ExchangeDeployKey"}
@@ -32,7 +31,7 @@ def log_in(role, projects=("shop*",), name="ann", **fields):
 def find_refusal(caller, method, project="shop", node=""):
     """Return why a call is refused; None: it is allowed."""
     try:
-        authorize(caller, method, project, node)
+        RPC_BY_NAME[method].authorize(caller, project, node)
     except PermissionDenied as error:
         return error
     return None
@@ -43,10 +42,14 @@ def list_allowed(caller, project="shop", node=""):
     return {method for method in RPCS if find_refusal(caller, method, project, node) is None}
 
 
-def test_every_rpc_has_a_right_and_an_unknown_one_is_for_admins():
-    """A forgotten RPC must not be open."""
+def test_a_scheduler_starts_only_if_each_rpc_is_declared_once():
+    """A forgotten RPC must not be open, and a second declaration must not replace a right."""
     assert set(RIGHT_BY_RPC) == RPCS
-    assert [role for role in Role if not find_refusal(log_in(role), "Unknown")] == [Role.ADMIN]
+    others = [feature for feature in FEATURES if feature is not INGRESS]
+    with pytest.raises(AssertionError, match="a right for GetIngress, RenewIngressCertificates"):
+        add_cluster_service(Mock(), Mock(features=others))
+    with pytest.raises(AssertionError, match="GetIngress is declared twice"):
+        add_cluster_service(Mock(), Mock(features=[*FEATURES, INGRESS]))
 
 
 @pytest.mark.parametrize(

@@ -29,6 +29,7 @@ from dray.scheduler.features.alerts.core.tracking import ProblemTracker
 from dray.scheduler.features.alerts.loop import list_symptoms
 from dray.scheduler.features.volumes.core import problems
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.server import FEATURES
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.alert_records import ProblemLog
@@ -84,7 +85,7 @@ def build_state(report=RUNNING, node=READY, spec=None, pending=None, **stored):
 
 def find(etcd=(), **given):
     """Return kind and shortest grace of the symptoms."""
-    symptoms = list_symptoms(build_state(**given), etcd)
+    symptoms = list_symptoms(FEATURES, build_state(**given), etcd)
     return {s.problem.kind: s.grace_s for s in sorted(symptoms, key=lambda s: -s.grace_s)}
 
 
@@ -172,7 +173,9 @@ def test_a_zone_that_is_cut_off_is_one_problem():
     )
     index = TaskIndex()
     index.update(snapshot)
-    symptoms = list_symptoms(ClusterState(snapshot, index, LeaderState(observed), NOW_S), ())
+    symptoms = list_symptoms(
+        FEATURES, ClusterState(snapshot, index, LeaderState(observed), NOW_S), ()
+    )
     found = {(symptom.problem.subject, symptom.grace_s) for symptom in symptoms}
     assert (len(symptoms), found) == (2, {("zone b", 5), ("shop/web", 600)})
 
@@ -192,7 +195,7 @@ def test_a_crash_loop_lasts_until_a_new_task_outlasts_its_runs():
         state = build_state(report, **given)
         for _ in range(4):
             now_s += 20.0
-            symptoms = list_symptoms(state, ()) + watch.list_symptoms(state, log.problems)
+            symptoms = list_symptoms(FEATURES, state, ()) + watch.list_symptoms(state, log.problems)
             log = tracker.advance(log, symptoms, now_s, NOW_S)
         return [(item.problem.kind, bool(item.problem.ended_unix_s)) for item in log.problems]
 
@@ -223,20 +226,22 @@ def test_a_run_that_hangs_while_ticks_wait(schedule, age_s, is_reported):
         replace(a_key(), service=run.name): replace(a_record(run), created_unix_s=NOW_S - age_s),
     }
     waiting = {a_key(): CronVerdict(a_key(), NOW_S, waits_unix_s=NOW_S)}
-    symptoms = list_symptoms(build_state(None, services=services, cron_verdicts=waiting), ())
+    symptoms = list_symptoms(
+        FEATURES, build_state(None, services=services, cron_verdicts=waiting), ()
+    )
     assert any("runs are missed: run 1" in s.problem.message for s in symptoms) == is_reported
 
 
 @pytest.mark.parametrize("state", [RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK])
 def test_a_rollback_is_named(state):
     """Before the colon, where a target without logs gets it too."""
-    (symptom,) = list_symptoms(build_state(**roll_out(state)), ())
+    (symptom,) = list_symptoms(FEATURES, build_state(**roll_out(state)), ())
     assert symptom.problem.message.partition(": ")[0].endswith("rolled back")
 
 
 def list_first_problems(state):
     """Return the kinds of the problems that a new leader opens at its first poll."""
-    log = ProblemTracker().advance(ProblemLog(), list_symptoms(state, ()), 0.0, NOW_S)
+    log = ProblemTracker().advance(ProblemLog(), list_symptoms(FEATURES, state, ()), 0.0, NOW_S)
     return [item.problem.kind for item in log.problems]
 
 

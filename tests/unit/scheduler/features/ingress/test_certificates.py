@@ -15,7 +15,7 @@ from dray.daemon.log import get_logger
 from dray.errors import FailedPrecondition, NotFound, ResourceExhausted
 from dray.scheduler.features.ingress import orders
 from dray.scheduler.features.ingress.acme_session import AcmeSession
-from dray.scheduler.features.ingress.certificates import CertificateIssuer, IssuerDependencies
+from dray.scheduler.features.ingress.certificates import CertificateLoop, IssuerDependencies
 from dray.scheduler.features.ingress.dns_records import DnsRecords
 from dray.scheduler.features.ingress.pem import CertificateAndKey, issue_local_certificate
 from dray.scheduler.state.core.ingress.routes import RequiredCertificate
@@ -86,15 +86,15 @@ async def test_no_certificate_is_ordered_twice_while_the_store_takes_none(
     issued: list[str] = []
 
     async def issue(
-        _: CertificateIssuer, asked: RequiredCertificate, _current: IngressKey
+        _: CertificateLoop, asked: RequiredCertificate, _current: IngressKey
     ) -> CertificateAndKey:
         issued.append(asked.host)
         return issue_local_certificate(
             CertificateAuthority.new(clock.unix_s()), asked.host, clock.unix_s()
         )
 
-    monkeypatch.setattr(CertificateIssuer, "_issue_certificate", issue)
-    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock)).run())
+    monkeypatch.setattr(CertificateLoop, "_issue_certificate", issue)
+    running = asyncio.create_task(CertificateLoop(_around(store, mirror, clock)).run())
     await clock.advance(20.0)
     assert not mirror.snapshot.ingress_keys
     store.is_full = False
@@ -112,7 +112,7 @@ async def test_a_certificate_is_stored_sealed_and_a_failure_with_its_reason() ->
     mirror: Any = Stored(store)
     sealer = Sealer(secrets.token_bytes(KEY_BYTES), secrets.token_bytes)
 
-    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock, sealer)).run())
+    running = asyncio.create_task(CertificateLoop(_around(store, mirror, clock, sealer)).run())
     await clock.advance(2.0)
     running.cancel()
     await asyncio.wait({running})
@@ -139,7 +139,7 @@ async def test_an_account_is_registered_with_one_key_whatever_fails(
         raise FailedPrecondition("it does not answer")
 
     monkeypatch.setattr(orders, "register_account", register)
-    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock)).run())
+    running = asyncio.create_task(CertificateLoop(_around(store, mirror, clock)).run())
     deadline = asyncio.get_running_loop().time() + 20.0
     while len(keys) < 2 and asyncio.get_running_loop().time() < deadline:
         await clock.advance(30.0)
@@ -160,7 +160,7 @@ async def test_what_was_dated_by_a_wrong_clock_is_redone() -> None:
     await store.commit(Txn((), (Put(ingress_key(unused.name), encode(unused)),)))
     await mirror.wait_revision(0)
 
-    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock)).run())
+    running = asyncio.create_task(CertificateLoop(_around(store, mirror, clock)).run())
     for time_s in (right_s + 70 * 86_400.0, right_s):
         clock.set_unix(time_s)
         await clock.advance(4.0)
@@ -180,7 +180,7 @@ async def test_clients_accept_the_certificate_while_the_leaders_clock_is_wrong(j
     store = MemoryStore(MemoryData(clock.monotonic_s))
     mirror: Any = Stored(store)
     await mirror.wait_revision(0)
-    running = asyncio.create_task(CertificateIssuer(_around(store, mirror, clock)).run())
+    running = asyncio.create_task(CertificateLoop(_around(store, mirror, clock)).run())
     await clock.advance(4.0)
     right_s = clock.unix_s() + 200 * 86_400.0
     clock.set_unix(right_s)

@@ -1,0 +1,1 @@
+"""What features are built on: how they declare RPCs, loops and checks, and what they share."""

@@ -1,0 +1,331 @@
+"""Handles the RPCs that change projects and their services."""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias
+
+from dray.access.identity import parse_user_name
+from dray.api.v1 import cluster_pb2
+from dray.convert import from_proto, refuse_unknown_fields
+from dray.convert.wire import SOURCE_BYTES_MAX
+from dray.errors import DrayError, InvalidRequest, RevisionConflict
+from dray.model import ConfigSpec, ContentRef, ProjectSource, ProjectSpec, SecretSpec, ServiceSpec
+from dray.scheduler.access.core.permissions import Right, Rule
+from dray.scheduler.application.feature import Application, Handlers
+from dray.scheduler.application.rpc import Rpc
+from dray.scheduler.commands.commit import WriteIntent
+from dray.scheduler.commands.contents import ProjectContentStore
+from dray.scheduler.commands.core import projects, runs
+from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.project_revert import revert_project
+from dray.scheduler.commands.core.promotion import promote_service
+from dray.scheduler.commands.core.rules.autoscaled_replicas import manual_scale_warnings
+from dray.scheduler.commands.core.rules.checks import check_project
+from dray.scheduler.commands.core.rules.contents import plan_contents, with_relabeled_entries
+from dray.scheduler.commands.core.rules.ipv6 import list_ipv6_warnings
+from dray.scheduler.commands.core.rules.renamed_volumes import list_empty_volume_warnings
+from dray.scheduler.commands.leader_reports import with_leader_reports
+from dray.scheduler.commands.writer import DraftMaker, request_id_of
+from dray.scheduler.features.volumes.backups.core.status import list_missing_target_warnings
+from dray.scheduler.features.volumes.core.releases import (
+    get_undo_snapshot_id,
+    has_replicated_volumes,
+)
+from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
+from dray.scheduler.state.core.lookup import find_project, services_of
+from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import RunOptions, SnapshotProjectResponse
+
+_CONTENT_CONFLICT_ATTEMPTS_MAX: Final = 5
+_INLINE_SERVICES_MAX: Final = 100  # drafted on the event loop, in about 20 ms
+ApplyDrafter: TypeAlias = Callable[[Snapshot, projects.ApplyRequest, WriteContext], Draft]
+
+
+class _ContentsChangedError(RevisionConflict):
+    """Another write has changed the project's contents since this one was compared with them."""
+
+
+class ProjectWriteHandlers(Handlers):
+    """Parses each request, and has the writer commit its draft."""
+
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
+        self._contents = ProjectContentStore(app.environment)
+
+    @Rpc("ApplyProject", Right.DEPLOY, rules=Rule.TASK_WRITE)
+    async def apply_project(self, request: cluster_pb2.ApplyProjectRequest) -> HandlerResult:
+        """Apply a project, or preview the result."""
+        if not request.HasField("project"):
+            raise InvalidRequest("project is missing", context={"field": "project"})
+        refuse_unknown_fields(request.project, name="project")
+        spec = from_proto(request.project, ProjectSpec, name="project")
+        return await self.apply_spec(
+            request, spec, WriteIntent.from_request(request_id_of(request.write), request)
+        )
+
+    async def apply_spec(
+        self,
+        request: cluster_pb2.ApplyProjectRequest,
+        spec: ProjectSpec,
+        intent: WriteIntent,
+        draft_apply: ApplyDrafter | None = None,
+    ) -> HandlerResult:
+        """Apply the project `spec`, or preview the result.
+
+        Args:
+            request: How it is applied; its own `project` is not looked at.
+            spec: The project.
+            intent: What makes the call one that may be repeated.
+            draft_apply: Wraps `projects.apply_project`, and runs in a thread.
+        """
+        has_templates = any(config.template_driver for config in spec.configs)
+        has_templates |= any(secret.template_driver for secret in spec.secrets)
+        is_large = has_templates or self._needs_thread(spec.name, spec.services)
+        is_large |= draft_apply is not None
+        if is_large and not request.is_partial:
+            await asyncio.to_thread(check_project, spec)
+        elif not request.is_partial:  # else it is checked with the rest of the project
+            check_project(spec)
+        for _ in range(_CONTENT_CONFLICT_ATTEMPTS_MAX):
+            before = self._environment.mirror.snapshot
+            try:
+                result = await self._store_contents_and_apply(
+                    request, spec, intent, draft_apply or projects.apply_project, is_large=is_large
+                )
+            except _ContentsChangedError:
+                continue  # compare with what is there now
+            snapshot = result.state.snapshot
+            notes = (
+                *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
+                *list_missing_target_warnings(snapshot, spec),
+                *list_ipv6_warnings(snapshot.cluster, spec),
+            )
+            return result.with_warnings(notes)
+        raise RevisionConflict(
+            f"concurrent writes are changing the configs or secrets of project {spec.name}",
+            hint="try again",
+        )
+
+    async def _store_contents_and_apply(
+        self,
+        request: cluster_pb2.ApplyProjectRequest,
+        spec: ProjectSpec,
+        intent: WriteIntent,
+        draft_apply: ApplyDrafter,
+        *,
+        is_large: bool,
+    ) -> HandlerResult:
+        """Store the contents that are new, then the project that refers to them."""
+        before = _content_refs_of(self._environment.mirror.snapshot, spec.name)
+        known = await self._contents.read_stored(spec, parse_user_name(request.header.caller))
+        if request.relabeled_configs or request.relabeled_secrets:
+            record = find_project(self._environment.mirror.snapshot, spec.name)
+            spec = with_relabeled_entries(spec, _parse_relabeled(request), record.spec, known)
+        contents = plan_contents(
+            spec,
+            {login.registry: login.auth for login in request.registry_credentials},
+            known,
+            now_unix_s=self._environment.clock.unix_s(),
+            random_bytes=self._environment.random_bytes,
+            seal=self._environment.sealer.seal,
+        )
+        wanted = projects.ApplyRequest(
+            spec,
+            contents.refs,
+            request.remove_absent_services,
+            request.force_replace,
+            request.is_partial,
+            frozenset(request.removed),
+            source=_parse_source(request),
+            orphans=frozenset(request.orphans),
+        )
+        stored = {} if request.write.dry_run else await self._contents.write_all(contents.puts)
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            is_kept = all(
+                key in snapshot.contents or stored_at > snapshot.revision
+                for key, stored_at in stored.items()
+            )
+            if _content_refs_of(snapshot, spec.name) != before or not is_kept:
+                raise _ContentsChangedError("the project's contents have changed")
+            return draft_apply(snapshot, wanted, call)
+
+        taken = await self._snapshot_before_apply(request, spec.name, draft)
+        result = await self._writer.commit_or_dry_run(
+            request, _with_data_snapshot(draft, taken.snapshot_id), intent=intent, is_large=is_large
+        )
+        if not taken.problem:
+            return result
+        note = f"`dray revert --with-data` cannot undo this: no snapshot was taken: {taken.problem}"
+        return result.with_warnings([note])
+
+    async def _snapshot_before_apply(
+        self, request: cluster_pb2.ApplyProjectRequest, project: str, draft: DraftMaker
+    ) -> SnapshotProjectResponse:
+        """Take a snapshot of replicated volumes, if a revert of this apply would use it."""
+        none, snapshot = SnapshotProjectResponse(), self._environment.mirror.snapshot
+        is_wanted = not request.write.dry_run and has_replicated_volumes(snapshot, project)
+        if not is_wanted:
+            return none
+        state = await with_leader_reports(self._app.peers, self._states.current(), request)
+        call, probe = (
+            self._writer.build_context(request, state),
+            _with_data_snapshot(draft, "probe"),
+        )
+        try:
+            after = (await asyncio.to_thread(probe, state.snapshot, call)).snapshot_after
+        except DrayError:  # the commit reports it
+            return none
+        if get_undo_snapshot_id(after, project) != "probe":
+            return none
+        return await self._app.get(SnapshotHandlers).request_snapshot(
+            cluster_pb2.SnapshotProjectRequest(header=request.header, project=project)
+        )
+
+    @Rpc("RemoveProject", Right.DEPLOY, rules=Rule.TASK_WRITE)
+    async def remove_project(self, request: cluster_pb2.RemoveProjectRequest) -> HandlerResult:
+        """Stop and remove all of a project."""
+        state = self._states.current()
+        keys = state.service_keys(request.project) if request.project else []
+        tasks = sum(
+            not assigned.task.stop
+            for key in keys
+            for assigned in state.task_index.tasks_of_service(key)
+        )
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return projects.remove_project(
+                snapshot, request.project, call, remove_volumes=request.remove_volumes, tasks=tasks
+            )
+
+        return await self._writer.commit_or_dry_run(
+            request, draft, is_large=self._needs_thread(request.project)
+        )
+
+    @Rpc("ScaleServices", Right.DEPLOY, rules=Rule.TASK_WRITE)
+    async def scale_services(self, request: cluster_pb2.ScaleServicesRequest) -> HandlerResult:
+        """Change the number of replicas of services."""
+        replicas: dict[str, int] = {}
+        for scale in request.scales:
+            if scale.service in replicas:
+                raise InvalidRequest(f"service {scale.service} is named twice")
+            replicas[scale.service] = scale.replicas
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return projects.scale_services(snapshot, request.project, replicas, call)
+
+        result = await self._writer.commit_or_dry_run(
+            request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX
+        )
+        notes = manual_scale_warnings(result.state.snapshot, request.project, replicas)
+        return result.with_warnings(notes)
+
+    @Rpc("RestartServices", Right.DEPLOY)
+    async def restart_services(self, request: cluster_pb2.RestartServicesRequest) -> HandlerResult:
+        """Replace all tasks of services by new ones of the same spec."""
+        services = tuple(request.services)
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return projects.restart_services(snapshot, request.project, services, call)
+
+        return await self._writer.commit_or_dry_run(
+            request, draft, is_large=self._needs_thread(request.project)
+        )
+
+    @Rpc("RunService", Right.DEPLOY)
+    async def run_service(self, request: cluster_pb2.RunServiceRequest) -> HandlerResult:
+        """Start a run of a job, or a one-off run of a service."""
+        options = from_proto(request.options, RunOptions, name="options")
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return runs.run_service(snapshot, request.project, request.service, options, call)
+
+        return await self._writer.commit_or_dry_run(request, draft)
+
+    @Rpc("StopRun", Right.DEPLOY)
+    async def stop_run(self, request: cluster_pb2.StopRunRequest) -> HandlerResult:
+        """End a run early."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return runs.stop_run(snapshot, request.project, request.run, call)
+
+        return await self._writer.commit_or_dry_run(request, draft)
+
+    @Rpc("RevertService", Right.DEPLOY, rules=Rule.TASK_WRITE)
+    async def revert_service(self, request: cluster_pb2.RevertServiceRequest) -> HandlerResult:
+        """Make a new revision of a service with the content of an older one."""
+        number = request.to_revision if request.HasField("to_revision") else None
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return projects.revert_service(snapshot, request.project, request.service, number, call)
+
+        return await self._writer.commit_or_dry_run(request, draft)
+
+    @Rpc("RevertProject", Right.DEPLOY)
+    async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> HandlerResult:
+        """Undo the last apply of a project."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return revert_project(snapshot, request.project, call)
+
+        return await self._writer.commit_or_dry_run(
+            request, draft, is_large=True
+        )  # it may restore any service
+
+    @Rpc("PromoteService", Right.DEPLOY)
+    async def promote_service(self, request: cluster_pb2.PromoteServiceRequest) -> HandlerResult:
+        """Promote a canary or blue-green update."""
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return promote_service(snapshot, request.project, request.service, call)
+
+        return await self._writer.commit_or_dry_run(request, draft)
+
+    def _needs_thread(self, project: str, asked: Sequence[ServiceSpec] = ()) -> bool:
+        """Return whether a project's write should be drafted in a thread.
+
+        Args:
+            project: The project.
+            asked: The services that it is to have.
+        """
+        stored = services_of(self._environment.mirror.snapshot, project).values()
+        specs = (*asked, *(record.spec for record in stored))
+        has_zones = any(spec.dray.schedule_timezone for spec in specs)  # they are read from files
+        return has_zones or max(len(asked), len(stored)) > _INLINE_SERVICES_MAX
+
+
+def _with_data_snapshot(draft: DraftMaker, snapshot_id: str) -> DraftMaker:
+    return lambda snapshot, call: draft(
+        snapshot, dataclasses.replace(call, data_snapshot_id=snapshot_id)
+    )
+
+
+def _parse_source(request: cluster_pb2.ApplyProjectRequest) -> ProjectSource | None:
+    if not request.HasField("source"):
+        return None
+    if (size_bytes := request.source.ByteSize()) > SOURCE_BYTES_MAX:
+        raise InvalidRequest(
+            f"source has {size_bytes} bytes; the limit is {SOURCE_BYTES_MAX}",
+            context={"field": "source"},
+        )
+    return from_proto(request.source, ProjectSource, name="source")
+
+
+def _parse_relabeled(request: cluster_pb2.ApplyProjectRequest) -> ProjectSpec:
+    """Return the configs and secrets whose labels an apply sets."""
+    if not request.is_partial:
+        raise InvalidRequest("only a partial apply can change labels alone")
+    return ProjectSpec(
+        request.project.name,
+        configs=tuple(from_proto(config, ConfigSpec) for config in request.relabeled_configs),
+        secrets=tuple(from_proto(secret, SecretSpec) for secret in request.relabeled_secrets),
+    )
+
+
+def _content_refs_of(snapshot: Snapshot, project: str) -> tuple[ContentRef, ...]:
+    record = snapshot.projects.get(project)
+    return record.contents if record else ()
