@@ -142,7 +142,7 @@ class AcmeCluster:
         """Respond as an ingress proxy does."""
         with contextlib.closing(writer), contextlib.suppress(OSError, EOFError):
             token = (await reader.readuntil(b"\r\n\r\n")).split()[1].rpartition(b"/")[2]
-            account = self.made.first.sealer.unseal_ingress_key(self.record(IngressKey.ACCOUNT))
+            account = self.made.first.sealer.unseal(self.record(IngressKey.ACCOUNT))
             thumbprint = jwk_thumbprint(load_private_key(account.private_key))
             if self.is_dns_broken and token != b"dray":  # the leader's probe goes by address
                 thumbprint = "wrong"

@@ -351,17 +351,17 @@ def _convert_value(item: Item, stores: MigrationStores, generation: int) -> byte
             content = stores.old_sealer.unseal(decode_as(item, ContentRecord))
             return encode(stores.new_sealer.seal(content))
         if kind is KeyKind.INGRESS_KEY:
-            key = stores.old_sealer.unseal_ingress_key(decode_as(item, IngressKey))
-            return encode(stores.new_sealer.seal_ingress_key(key))
+            key = stores.old_sealer.unseal(decode_as(item, IngressKey))
+            return encode(stores.new_sealer.seal(key))
         if kind is KeyKind.SYNC:
-            sync = stores.old_sealer.unseal_sync(decode_as(item, SyncRecord))
-            return encode(stores.new_sealer.seal_sync(sync))
+            sync = stores.old_sealer.unseal(decode_as(item, SyncRecord))
+            return encode(stores.new_sealer.seal(sync))
         if kind is KeyKind.BACKUP_TARGET:
-            target = stores.old_sealer.unseal_backup_target(decode_as(item, BackupTargetRecord))
-            return encode(stores.new_sealer.seal_backup_target(target))
+            target = stores.old_sealer.unseal(decode_as(item, BackupTargetRecord))
+            return encode(stores.new_sealer.seal(target))
         if kind is KeyKind.ALERT_TARGET:
-            alerts = stores.old_sealer.unseal_alert_target(decode_as(item, AlertTargetRecord))
-            return encode(stores.new_sealer.seal_alert_target(alerts))
+            alerts = stores.old_sealer.unseal(decode_as(item, AlertTargetRecord))
+            return encode(stores.new_sealer.seal(alerts))
         if kind is KeyKind.ASSIGNMENT:
             assignment = decode_as(item, Assignment)
             return encode(dataclasses.replace(assignment, epoch=Epoch(generation, 0)))

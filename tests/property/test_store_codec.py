@@ -33,15 +33,8 @@ from dray.scheduler.store.core import (
     records,
     replication_records,
 )
-from dray.scheduler.store.core.assignments import pack_assignment, unpack_assignment
-from dray.scheduler.store.core.codec import (
-    RECORD_CLASSES,
-    DamagedValue,
-    StoredValue,
-    decode,
-    decode_as,
-    encode,
-)
+from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
+from dray.scheduler.store.core.codec import StoredValue, decode, decode_as, encode
 from dray.scheduler.store.core.keys import KeyKind, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
@@ -154,12 +147,12 @@ def test_a_damaged_assignment_is_read_or_refused(
         assert isinstance(read, Assignment)
 
 
-@pytest.mark.parametrize("kind", sorted(RECORD_CLASSES, key=str))
+@pytest.mark.parametrize("kind", [kind for kind in KeyKind if kind.record_class is not str])
 @settings(max_examples=8)
 @given(data=st.data())
 def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataObject) -> None:
     """Encoding and decoding is the identity for the class of every kind of key."""
-    cls = RECORD_CLASSES[kind]
+    cls = kind.record_class
     value: StoredValue
     if cls is Assignment:
         value = data.draw(assignments())

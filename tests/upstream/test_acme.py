@@ -110,7 +110,7 @@ async def test_a_deactivated_account_is_replaced(proxy, port, tmp_path):
         await rig.enable(proxy)
         await rig.route(HOST)
         first = await rig.next_attempt()
-        account = rig.made.first.sealer.unseal_ingress_key(rig.record(IngressKey.ACCOUNT))
+        account = rig.made.first.sealer.unseal(rig.record(IngressKey.ACCOUNT))
         with contextlib.closing(AcmeSession(Acme(proxy.url, proxy.ca_pem), rig.clock)) as session:
             session.sign_with(load_private_key(account.private_key), account.public.decode())
             closing = messages.UpdateRegistration(status="deactivated")

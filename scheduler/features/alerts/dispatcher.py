@@ -130,7 +130,7 @@ class AlertDispatcher:
         target, log = delivery.record.target, self._environment.log
         try:
             async with self._sends:
-                url = self._environment.sealer.unseal_alert_target(delivery.record).url.decode()
+                url = self._environment.sealer.unseal(delivery.record).url.decode()
                 message = await self._write_message(target, news) if news else TEST_MESSAGE
                 await send_message(url, message, target.service_name)
         except DrayError as error:

@@ -89,7 +89,7 @@ class AlertService(Handlers):
 
         def seal(named: AlertTarget) -> AlertTargetRecord:
             record = AlertTargetRecord(named, request.url.encode())
-            return self._environment.sealer.seal_alert_target(record)
+            return self._environment.sealer.seal(record)
 
         result = await self._writer.commit_or_dry_run(
             request,
@@ -120,7 +120,7 @@ class AlertService(Handlers):
     async def _test_target(self, request: cluster_pb2.TestAlertTargetRequest) -> HandlerResult:
         state = self._states.current()
         record = drafts.find_target(state.snapshot, request.name)
-        url = self._environment.sealer.unseal_alert_target(record).url.decode()
+        url = self._environment.sealer.unseal(record).url.decode()
         try:
             await send_message(url, TEST_MESSAGE, record.target.service_name)
         except FailedPrecondition as error:

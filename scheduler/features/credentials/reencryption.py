@@ -14,11 +14,9 @@ from dray.scheduler.access.core.secrets_keys import (
     values_with_old_key,
 )
 from dray.scheduler.state.environment import ApiEnvironment
-from dray.scheduler.store.core.alert_records import AlertTargetRecord
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.codec import decode_as, encode
-from dray.scheduler.store.core.keys import CA_KEY, SEALING_KEYS_KEY, KeyKind, prefix_of
-from dray.scheduler.store.core.records import AuthorityRecord, ContentRecord, IngressKey, SyncRecord
+from dray.scheduler.store.core.keys import CA_KEY, SEALING_KEYS_KEY, parse_key
+from dray.scheduler.store.core.records import AuthorityRecord
 from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
@@ -71,19 +69,9 @@ async def _reencrypt_value(store: Store, name: str, sealer: Sealer, fence: Compa
         return False
     if name == CA_KEY:
         value = encode(reencrypt_cas(decode_as(item, AuthorityRecord), sealer))
-    elif name.startswith(prefix_of(KeyKind.INGRESS_KEY)):
-        value = encode(
-            sealer.seal_ingress_key(sealer.unseal_ingress_key(decode_as(item, IngressKey)))
-        )
-    elif name.startswith(prefix_of(KeyKind.SYNC)):
-        value = encode(sealer.seal_sync(sealer.unseal_sync(decode_as(item, SyncRecord))))
-    elif name.startswith(prefix_of(KeyKind.BACKUP_TARGET)):
-        target = sealer.unseal_backup_target(decode_as(item, BackupTargetRecord))
-        value = encode(sealer.seal_backup_target(target))
-    elif name.startswith(prefix_of(KeyKind.ALERT_TARGET)):
-        alerts = sealer.unseal_alert_target(decode_as(item, AlertTargetRecord))
-        value = encode(sealer.seal_alert_target(alerts))
     else:
-        value = encode(sealer.seal(sealer.unseal(decode_as(item, ContentRecord))))
+        key = parse_key(name)
+        assert key is not None
+        value = encode(sealer.seal(sealer.unseal(decode_as(item, key.kind.record_class))))
     compare = Compare(name, CompareField.MOD_REVISION, item.mod_revision)
     return isinstance(await store.commit(Txn((fence, compare), (Put(name, value),))), Committed)

@@ -189,7 +189,7 @@ class CertificateLoop:
             if isinstance(outcome, DrayError):
                 await self._keys.update(host, lambda old: record_failure(old, attempt, outcome))
             else:
-                sealed = self._deps.sealer.seal_ingress_key(outcome)
+                sealed = self._deps.sealer.seal(outcome)
                 await self._keys.update(
                     host,
                     lambda old: record_certificate(old, attempt, sealed),

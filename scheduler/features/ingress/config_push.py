@@ -134,7 +134,7 @@ def _decrypt_keys(keys: list[IngressKey], sealer: Sealer, log: Logger) -> dict[s
     damaged: list[FailedPrecondition] = []
     for key in keys:
         try:
-            decrypted[key.name] = sealer.unseal_ingress_key(key)
+            decrypted[key.name] = sealer.unseal(key)
         except FailedPrecondition as error:
             damaged.append(error)
     if damaged and not decrypted:

@@ -54,11 +54,11 @@ class IngressKeyStore:
     def read_decrypted(self, name: str) -> IngressKey | None:
         """Return a record with its private key; None: there is none."""
         stored = self._mirror.snapshot.ingress_keys.get(name)
-        return None if stored is None else self._sealer.unseal_ingress_key(stored)
+        return None if stored is None else self._sealer.unseal(stored)
 
     async def encrypt_and_put(self, record: IngressKey) -> None:
         """Replace a record that only the leader writes."""
-        sealed = self._sealer.seal_ingress_key(record)
+        sealed = self._sealer.seal(record)
         await self._commit_as_leader(Put(ingress_key(record.name), encode(sealed)))
 
     async def delete(self, name: str) -> None:

@@ -74,7 +74,7 @@ class SyncHandlers(Handlers):
                 credentials=to_bytes(credentials),
                 salt=self.environment.random_bytes(_SALT_BYTES),
             )
-            sealed = self.environment.sealer.seal_sync(sync)
+            sealed = self.environment.sealer.seal(sync)
             return changes.set_sync(snapshot, sealed, call, may_replace=request.replace)
 
         return await self._writer.commit_or_dry_run(request, draft)

@@ -25,7 +25,7 @@ _MIRROR_TIMEOUT_S: Final = 3.0
 
 def read_credentials(sealer: Sealer, sync: SyncRecord) -> SyncCredentials:
     """Decrypt the credentials of a sync."""
-    return from_bytes(sealer.unseal_sync(sync).credentials, SyncCredentials)
+    return from_bytes(sealer.unseal(sync).credentials, SyncCredentials)
 
 
 async def update_sync(

@@ -39,6 +39,7 @@ from dray.scheduler.features.volumes.rounds import find_due_time, run_round
 from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.features.volumes.steps.replicas import inspect_replicas
 from dray.scheduler.features.volumes.term import Change
+from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import ServiceImage, VolumeGroup, list_group_images
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.operation_records import VolumeOperation
@@ -171,7 +172,7 @@ class ReplicationLoop:
             unreachable = self._lease_sync.list_unreachable(group.node_id)
             refusing = list(filter(self._lease_sync.error_of, unreachable))
             witnesses = leases.choose_witnesses(view, group, holders, unreachable, refusing)
-        wants_lease = group.loss_max_s and not promotion.explain_immovable(group)
+        wants_lease = group.loss_max_s and not explain_immovable(group)
         if wants_lease and not all(leases.is_armed(v.state.leases) for v in group.volumes):
             health.unarmed_since_s = health.unarmed_since_s or now_s
         else:

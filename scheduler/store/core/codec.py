@@ -1,4 +1,4 @@
-"""Encodes and decodes stored values, mapping each kind of key to its record class.
+"""Encodes and decodes stored values.
 
 Assignments have a format of their own (`assignments`); everything else is protobuf, so that stored
 values follow the wire's rules of compatibility (proto/README.md).
@@ -9,19 +9,15 @@ it as something that exists and is unknown.
 
 from __future__ import annotations
 
-from typing import Final, TypeAlias, TypeVar
+from typing import Any, ClassVar, Final, Protocol, TypeAlias, TypeVar
 
 from dray.convert import from_bytes, register, to_bytes
 from dray.errors import InvalidRequest
-from dray.model import Assignment, ClusterRecord, NodeRecord, ServiceRecord
-from dray.scheduler.store.core import records
-from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
+from dray.model import Assignment
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
-from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
-from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
+from dray.scheduler.store.core.keys import ParsedKey, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
-from dray.views import Silence, Upgrade, User
 
 register(records_pb2.DESCRIPTOR)
 
@@ -29,93 +25,15 @@ READ_FORMAT_VERSION: Final = (
     1  # raised with each new kind of record that every scheduler must be able to read
 )
 
-StoredValue: TypeAlias = (
-    Assignment
-    | ClusterRecord
-    | NodeRecord
-    | ServiceRecord
-    | User
-    | records.AuthorityRecord
-    | records.ContentRecord
-    | records.CronVerdict
-    | records.EnvironmentRecord
-    | records.DeployKeyRecord
-    | records.EventBatch
-    | records.IngressKey
-    | records.JobVerdict
-    | records.KeyringRecord
-    | records.LeaderRecord
-    | records.NodeVerdict
-    | records.PendingRecord
-    | records.ProjectRecord
-    | records.RequestRecord
-    | records.RolloutVerdict
-    | records.ScalingVerdict
-    | records.RunVerdict
-    | records.SchedulerRecord
-    | records.SealingRecord
-    | records.MoveRecord
-    | records.MovesRecord
-    | records.RebalancingRecord
-    | records.StagedRecord
-    | records.SyncRecord
-    | BackupTargetRecord
-    | BackupStatus
-    | AlertTargetRecord
-    | ProblemLog
-    | Silence
-    | Upgrade
-    | records.TokenRecord
-    | records.VolumePin
-    | str
-)
-"""The value of a key. Index keys hold text: an id, or `project/service`."""
+
+class _Record(Protocol):
+    __dataclass_fields__: ClassVar[dict[str, Any]]
+
+
+StoredValue: TypeAlias = _Record | str
+"""An instance of the `record_class` of a `KeyKind`."""
 
 _StoredT = TypeVar("_StoredT")
-
-RECORD_CLASSES: Final[dict[KeyKind, type]] = {
-    KeyKind.CLUSTER: ClusterRecord,
-    KeyKind.KEYRING: records.KeyringRecord,
-    KeyKind.LEADER: records.LeaderRecord,
-    KeyKind.SCHEDULER: records.SchedulerRecord,
-    KeyKind.PROJECT: records.ProjectRecord,
-    KeyKind.SYNC: records.SyncRecord,
-    KeyKind.BACKUP_TARGET: BackupTargetRecord,
-    KeyKind.BACKUP_STATUS: BackupStatus,
-    KeyKind.ALERT_TARGET: AlertTargetRecord,
-    KeyKind.SILENCE: Silence,
-    KeyKind.PROBLEMS: ProblemLog,
-    KeyKind.SERVICE: ServiceRecord,
-    KeyKind.REVISION: ServiceRecord,
-    KeyKind.CONTENT: records.ContentRecord,
-    KeyKind.ENVIRONMENT: records.EnvironmentRecord,
-    KeyKind.STAGED_CHANGE: records.StagedRecord,
-    KeyKind.PENDING_CHANGE: records.PendingRecord,
-    KeyKind.NODE: NodeRecord,
-    KeyKind.REQUEST: records.RequestRecord,
-    KeyKind.ASSIGNMENT: Assignment,
-    KeyKind.JOB: records.JobVerdict,
-    KeyKind.VOLUME: records.VolumePin,
-    KeyKind.ROLLOUT: records.RolloutVerdict,
-    KeyKind.NODE_VERDICT: records.NodeVerdict,
-    KeyKind.CRON: records.CronVerdict,
-    KeyKind.SCALING: records.ScalingVerdict,
-    KeyKind.RUN: records.RunVerdict,
-    KeyKind.EVENT: records.EventBatch,
-    KeyKind.AUTHORITY: records.AuthorityRecord,
-    KeyKind.DEPLOY_KEY: records.DeployKeyRecord,
-    KeyKind.TOKEN: records.TokenRecord,
-    KeyKind.USER: User,
-    KeyKind.SEALING_KEYS: records.SealingRecord,
-    KeyKind.MIGRATION_TARGET: records.MoveRecord,
-    KeyKind.REBALANCING: records.RebalancingRecord,
-    KeyKind.REBALANCING_STATUS: records.MovesRecord,
-    KeyKind.INGRESS_KEY: records.IngressKey,
-    KeyKind.UPGRADE: Upgrade,
-}
-TEXT_VALUED_KINDS: Final = frozenset(
-    {KeyKind.NODE_NAME, KeyKind.SUBNET, KeyKind.VIP, KeyKind.PORTS}
-)
 
 
 def encode(value: StoredValue) -> bytes:
@@ -138,12 +56,7 @@ def decode(item: Item) -> tuple[ParsedKey, StoredValue] | None:
         DamagedValue: The value cannot be read; the message names the key.
     """
     key = parse_key(item.key)
-    if key is None:
-        return None
-    if key.kind in TEXT_VALUED_KINDS:
-        return key, decode_as(item, str)
-    cls = RECORD_CLASSES.get(key.kind)
-    return None if cls is None else (key, decode_as(item, cls))
+    return None if key is None else (key, decode_as(item, key.kind.record_class))
 
 
 def decode_as(item: Item, cls: type[_StoredT]) -> _StoredT:

@@ -1,4 +1,4 @@
-"""Defines the layout of dray's keys in etcd: a builder for each key, and a parser.
+"""Declares the kinds of values that dray stores in etcd, and builds and parses their keys.
 
 All keys are below `KEY_ROOT`. Parts that users choose are quoted, so that a slash in one (the path
 of a bind mount, say) never makes another key. Numbers that are listed in order have leading zeros.
@@ -8,12 +8,28 @@ from __future__ import annotations
 
 import enum
 import zlib
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Final
+from operator import attrgetter
+from typing import Any, Final
 from urllib.parse import quote, unquote
 
-from dray.model import ContentKind, ServiceKey, ServiceRevision, SlotKey
+from dray.model import (
+    Assignment,
+    ClusterRecord,
+    ContentKind,
+    NodeRecord,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+    SlotKey,
+)
 from dray.names import NodeId, RequestId, SchedulerId
+from dray.scheduler.store.core import records
+from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
+from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.views import Silence, Upgrade, User
 
 __all__ = [
     "CA_KEY",
@@ -96,98 +112,92 @@ _EVENT_DIGITS: Final = 5
 _SAFE_CHARACTERS: Final = "-._~:@+="  # not quoted, like letters and digits; etcd accepts any byte
 
 
+def _parse_numbered(project: str, service: str, number: str) -> tuple[ServiceKey, int]:
+    return ServiceKey(project, service), int(number)
+
+
+def _parse_slot(project: str, service: str, slot: str) -> SlotKey:
+    return SlotKey(project, service, int(slot))
+
+
 class KeyKind(enum.Enum):
-    """The kinds of keys; the value is the part after `KEY_ROOT`."""
+    """Every stored kind. Parsing, decoding, the mirror and re-encryption follow from its row.
 
-    CLUSTER = "cluster"
-    KEYRING = "keyring"
-    LEADER = "leader"
-    SCHEDULER = "schedulers"
-    PROJECT = "projects"
-    SYNC = "syncs"
-    BACKUP_TARGET = "backup-targets"
-    BACKUP_STATUS = "status/backups"
-    ALERT_TARGET = "alert-targets"
-    SILENCE = "silences"
-    PROBLEMS = "status/problems"
-    SERVICE = "services"
-    REVISION = "revisions"
-    CONTENT = "contents"
-    ENVIRONMENT = "environments"
-    STAGED_CHANGE = "staged"
-    PENDING_CHANGE = "pending"
-    NODE = "nodes"
-    NODE_NAME = "node-names"
-    SUBNET = "subnets"
-    VIP = "vips"
-    PORTS = "ports"
-    REQUEST = "requests"
-    ASSIGNMENT = "assignments"
-    JOB = "status/jobs"
-    VOLUME = "status/volumes"
-    ROLLOUT = "status/rollouts"
-    NODE_VERDICT = "status/nodes"
-    CRON = "status/cron"
-    SCALING = "status/scaling"
-    RUN = "status/runs"
-    EVENT = "events"
-    AUTHORITY = "authority"
-    DEPLOY_KEY = "deploy-keys"
-    TOKEN = "tokens"  # noqa: S105  (a part of a key)
-    USER = "users"
-    SEALING_KEYS = "sealing"
-    MIGRATION_TARGET = "moving"
-    REBALANCING = "rebalancing"
-    REBALANCING_STATUS = "status/moves"
-    INGRESS_KEY = "ingress-keys"
-    UPGRADE = "upgrade"
+    Attributes:
+        path: The part of its keys after `KEY_ROOT`.
+        part_count: The number of parts after that; 0: there is only one such record.
+        record_class: The class of its values. Index keys hold text: an id, or `project/service`.
+        field: The field of `Snapshot` that has them; empty: none.
+        build_index: Builds a value's key in that field from the parts; None: the store's key.
+        select: Returns what the snapshot keeps of a value.
+    """
 
+    CLUSTER = "cluster", 0, ClusterRecord, "cluster"
+    KEYRING = "keyring", 0, records.KeyringRecord, "keyring", None, attrgetter("keys")
+    LEADER = "leader", 0, records.LeaderRecord, "leader"
+    SCHEDULER = "schedulers", 1, records.SchedulerRecord, "schedulers"
+    PROJECT = "projects", 1, records.ProjectRecord, "projects"
+    SYNC = "syncs", 1, records.SyncRecord, "syncs"
+    BACKUP_TARGET = "backup-targets", 1, BackupTargetRecord, "backup_targets"
+    BACKUP_STATUS = "status/backups", 2, BackupStatus, "backup_statuses", VolumeKey
+    ALERT_TARGET = "alert-targets", 1, AlertTargetRecord, "alert_targets"
+    SILENCE = "silences", 1, Silence, "silences"
+    PROBLEMS = "status/problems", 0, ProblemLog, "problem_log"
+    SERVICE = "services", 2, ServiceRecord, "services", ServiceKey
+    REVISION = "revisions", 3, ServiceRecord, "revisions", _parse_numbered
+    CONTENT = "contents", 4, records.ContentRecord, "contents", None, attrgetter("ref")
+    ENVIRONMENT = (
+        "environments",
+        2,
+        records.EnvironmentRecord,
+        "environments",
+        None,
+        attrgetter("variables"),
+    )
+    STAGED_CHANGE = "staged", 2, records.StagedRecord
+    PENDING_CHANGE = "pending", 1, records.PendingRecord, "pending"
+    NODE = "nodes", 1, NodeRecord, "nodes"
+    NODE_NAME = "node-names", 1, str, "node_names"
+    SUBNET = "subnets", 1, str, "subnets", int
+    VIP = "vips", 1, str, "vips", str, lambda text: ServiceKey(*text.split("/", 1))
+    PORTS = "ports", 0, str
+    REQUEST = "requests", 1, records.RequestRecord
+    ASSIGNMENT = "assignments", 1, Assignment, "assignments"
+    JOB = "status/jobs", 3, records.JobVerdict, "job_verdicts", _parse_slot
+    VOLUME = "status/volumes", 2, records.VolumePin, "volume_pins", VolumeKey
+    ROLLOUT = "status/rollouts", 2, records.RolloutVerdict, "rollouts", ServiceKey
+    NODE_VERDICT = "status/nodes", 1, records.NodeVerdict, "node_verdicts"
+    CRON = "status/cron", 2, records.CronVerdict, "cron_verdicts", ServiceKey
+    SCALING = "status/scaling", 2, records.ScalingVerdict, "scalings", ServiceKey
+    RUN = "status/runs", 3, records.RunVerdict, "run_verdicts", _parse_numbered
+    EVENT = "events", 1, records.EventBatch, "events", int, attrgetter("events")
+    AUTHORITY = "authority", 0, records.AuthorityRecord, "authority"
+    DEPLOY_KEY = "deploy-keys", 1, records.DeployKeyRecord, "deploy_keys"
+    TOKEN = "tokens", 1, records.TokenRecord, "tokens"
+    USER = "users", 1, User, "users"
+    SEALING_KEYS = "sealing", 0, records.SealingRecord, "sealing"
+    MIGRATION_TARGET = "moving", 0, records.MoveRecord, "moving"
+    REBALANCING = "rebalancing", 0, records.RebalancingRecord, "rebalancing"
+    REBALANCING_STATUS = "status/moves", 0, records.MovesRecord, "moves"
+    INGRESS_KEY = "ingress-keys", 1, records.IngressKey, "ingress_keys"
+    UPGRADE = "upgrade", 0, Upgrade, "upgrade"
 
-# Number of parts after the kind.
-_PART_COUNTS: Final[dict[KeyKind, int]] = {
-    KeyKind.CLUSTER: 0,
-    KeyKind.KEYRING: 0,
-    KeyKind.LEADER: 0,
-    KeyKind.SCHEDULER: 1,
-    KeyKind.PROJECT: 1,
-    KeyKind.SYNC: 1,
-    KeyKind.BACKUP_TARGET: 1,
-    KeyKind.BACKUP_STATUS: 2,
-    KeyKind.ALERT_TARGET: 1,
-    KeyKind.SILENCE: 1,
-    KeyKind.PROBLEMS: 0,
-    KeyKind.SERVICE: 2,
-    KeyKind.REVISION: 3,
-    KeyKind.CONTENT: 4,
-    KeyKind.ENVIRONMENT: 2,
-    KeyKind.STAGED_CHANGE: 2,
-    KeyKind.PENDING_CHANGE: 1,
-    KeyKind.NODE: 1,
-    KeyKind.NODE_NAME: 1,
-    KeyKind.SUBNET: 1,
-    KeyKind.VIP: 1,
-    KeyKind.PORTS: 0,
-    KeyKind.REQUEST: 1,
-    KeyKind.ASSIGNMENT: 1,
-    KeyKind.JOB: 3,
-    KeyKind.VOLUME: 2,
-    KeyKind.ROLLOUT: 2,
-    KeyKind.NODE_VERDICT: 1,
-    KeyKind.CRON: 2,
-    KeyKind.SCALING: 2,
-    KeyKind.RUN: 3,
-    KeyKind.EVENT: 1,
-    KeyKind.AUTHORITY: 0,
-    KeyKind.DEPLOY_KEY: 1,
-    KeyKind.TOKEN: 1,
-    KeyKind.USER: 1,
-    KeyKind.SEALING_KEYS: 0,
-    KeyKind.MIGRATION_TARGET: 0,
-    KeyKind.REBALANCING: 0,
-    KeyKind.REBALANCING_STATUS: 0,
-    KeyKind.INGRESS_KEY: 1,
-    KeyKind.UPGRADE: 0,
-}
+    def __init__(
+        self,
+        path: str,
+        part_count: int,
+        record_class: type[Any],
+        field: str = "",
+        build_index: Callable[..., object] | None = str,
+        select: Callable[[Any], object] = lambda value: value,
+    ) -> None:
+        self.path = path
+        self.part_count = part_count
+        self.record_class = record_class
+        self.field = field
+        self.build_index = build_index
+        self.select = select
+        self.is_sealed = hasattr(record_class, "sealed_by")
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +215,7 @@ def prefix_of(kind: KeyKind, *parts: str) -> str:
         kind: The kind; one that has parts.
         parts: Fewer than the kind has.
     """
-    assert len(parts) < _PART_COUNTS[kind], (kind, parts)
+    assert len(parts) < kind.part_count, (kind, parts)
     return _build_key(kind, parts) + "/"
 
 
@@ -399,19 +409,17 @@ def parse_key(key: str) -> ParsedKey | None:
     depth = 2 if words[0] == "status" else 1
     kind = _KINDS_BY_PATH.get("/".join(words[:depth]))
     parts = tuple(map(unquote, words[depth:]))
-    if kind is None or len(parts) != _PART_COUNTS[kind] or not all(parts):
+    if kind is None or len(parts) != kind.part_count or not all(parts):
         return None
     return ParsedKey(kind, parts)
 
 
-_KINDS_BY_PATH: Final = {kind.value: kind for kind in KeyKind}
+_KINDS_BY_PATH: Final = {kind.path: kind for kind in KeyKind}
 
 
 def _build_key(kind: KeyKind, parts: tuple[str, ...]) -> str:
-    assert all(parts), f"an empty part in a key of {kind.value}"
-    return "/".join(
-        (KEY_ROOT + kind.value, *(quote(part, safe=_SAFE_CHARACTERS) for part in parts))
-    )
+    assert all(parts), f"an empty part in a key of {kind.path}"
+    return "/".join((KEY_ROOT + kind.path, *(quote(part, safe=_SAFE_CHARACTERS) for part in parts)))
 
 
 def _zero_pad_number(value: int) -> str:

@@ -13,7 +13,7 @@ import dataclasses
 import hashlib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import Any, Final, TypeAlias, TypeVar, assert_never
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -31,6 +31,11 @@ KEYS_MAX: Final = 8
 _NONCE_BYTES: Final = 12
 _KEY_ID_BYTES: Final = 4  # of the key's digest: identifies a key without revealing it
 _SAME_KEY_HINT: Final = "all schedulers need the same --secrets-key"
+
+SealedRecord: TypeAlias = (
+    ContentRecord | IngressKey | SyncRecord | BackupTargetRecord | AlertTargetRecord
+)
+_Sealed = TypeVar("_Sealed", bound=SealedRecord)
 
 
 def key_number(key: bytes) -> int:
@@ -115,82 +120,25 @@ class Sealer:
                 f"{name} was changed in the store", hint="deploy the project again"
             ) from error
 
-    def seal(self, record: ContentRecord) -> ContentRecord:
-        """Encrypt a record for storage; configs stay unencrypted."""
-        if record.ref.kind is ContentKind.CONFIG:
+    def seal(self, record: _Sealed) -> _Sealed:
+        """Encrypt the secret of a record for storage; configs stay unencrypted."""
+        if isinstance(record, ContentRecord) and record.ref.kind is ContentKind.CONFIG:
             return dataclasses.replace(record, sealed_by=0)
-        content, number = self.seal_bytes(record.content, _content_associated_data(record))
-        return dataclasses.replace(record, content=content, sealed_by=number)
+        field, _, bound_to = _describe_secret(record)
+        secret, number = self.seal_bytes(getattr(record, field), bound_to)
+        changes: dict[str, Any] = {field: secret, "sealed_by": number}
+        return dataclasses.replace(record, **changes)
 
-    def unseal(self, record: ContentRecord) -> ContentRecord:
-        """Decrypt a stored record.
-
-        Raises:
-            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
-        """
-        name, bound_to = f"the content of {record.ref.key}", _content_associated_data(record)
-        content = self.unseal_bytes(record.content, bound_to, record.sealed_by, name)
-        return dataclasses.replace(record, content=content)
-
-    def seal_ingress_key(self, record: IngressKey) -> IngressKey:
-        """Encrypt an ingress private key for storage."""
-        private_key, number = self.seal_bytes(record.private_key, _key_associated_data(record))
-        return dataclasses.replace(record, private_key=private_key, sealed_by=number)
-
-    def unseal_ingress_key(self, record: IngressKey) -> IngressKey:
-        """Decrypt a stored ingress private key.
+    def unseal(self, record: _Sealed) -> _Sealed:
+        """Decrypt the secret of a stored record.
 
         Raises:
             FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
         """
-        name, bound_to = f"the key of {record.name}", _key_associated_data(record)
-        private_key = self.unseal_bytes(record.private_key, bound_to, record.sealed_by, name)
-        return dataclasses.replace(record, private_key=private_key, sealed_by=0)
-
-    def seal_sync(self, record: SyncRecord) -> SyncRecord:
-        """Encrypt the credentials of a sync for storage."""
-        credentials, number = self.seal_bytes(record.credentials, _sync_associated_data(record))
-        return dataclasses.replace(record, credentials=credentials, sealed_by=number)
-
-    def unseal_sync(self, record: SyncRecord) -> SyncRecord:
-        """Decrypt the credentials of a stored sync.
-
-        Raises:
-            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
-        """
-        name, bound_to = f"the sync of {record.project}", _sync_associated_data(record)
-        credentials = self.unseal_bytes(record.credentials, bound_to, record.sealed_by, name)
-        return dataclasses.replace(record, credentials=credentials, sealed_by=0)
-
-    def seal_backup_target(self, record: BackupTargetRecord) -> BackupTargetRecord:
-        """Encrypt the credentials of a backup target for storage."""
-        credentials, number = self.seal_bytes(record.credentials, _target_associated_data(record))
-        return dataclasses.replace(record, credentials=credentials, sealed_by=number)
-
-    def unseal_backup_target(self, record: BackupTargetRecord) -> BackupTargetRecord:
-        """Decrypt the credentials of a stored backup target.
-
-        Raises:
-            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
-        """
-        name, bound_to = f"backup target {record.name}", _target_associated_data(record)
-        credentials = self.unseal_bytes(record.credentials, bound_to, record.sealed_by, name)
-        return dataclasses.replace(record, credentials=credentials, sealed_by=0)
-
-    def seal_alert_target(self, record: AlertTargetRecord) -> AlertTargetRecord:
-        """Encrypt the URL of an alert target for storage."""
-        url, number = self.seal_bytes(record.url, f"alert target {record.target.name}".encode())
-        return dataclasses.replace(record, url=url, sealed_by=number)
-
-    def unseal_alert_target(self, record: AlertTargetRecord) -> AlertTargetRecord:
-        """Decrypt the URL of a stored alert target.
-
-        Raises:
-            FailedPrecondition: This scheduler lacks its key, or the value was tampered with.
-        """
-        name = f"alert target {record.target.name}"
-        url = self.unseal_bytes(record.url, name.encode(), record.sealed_by, name)
-        return dataclasses.replace(record, url=url, sealed_by=0)
+        field, name, bound_to = _describe_secret(record)
+        secret = self.unseal_bytes(getattr(record, field), bound_to, record.sealed_by, name)
+        changes: dict[str, Any] = {field: secret, "sealed_by": 0}
+        return dataclasses.replace(record, **changes)
 
 
 NO_SEALER: Final = Sealer()
@@ -215,18 +163,25 @@ def read_keys(path: Path) -> bytes:
     return keys
 
 
-def _target_associated_data(record: BackupTargetRecord) -> bytes:
-    return f"backup target {record.name} {record.spec.url}".encode()
+def _describe_secret(record: SealedRecord) -> tuple[str, str, bytes]:
+    """Return the field with a record's secret, its name in errors, and its associated data.
 
-
-def _sync_associated_data(record: SyncRecord) -> bytes:
-    # With the URL, so that editing the store cannot send the credentials to another server.
-    return f"sync {record.project} {record.spec.url}".encode()
-
-
-def _key_associated_data(record: IngressKey) -> bytes:
-    return f"ingress key {record.name}".encode()
-
-
-def _content_associated_data(record: ContentRecord) -> bytes:
-    return f"{record.ref.kind.name}/{record.ref.key}/".encode() + record.ref.digest
+    That includes a server's URL, so that editing the store cannot send credentials elsewhere.
+    """
+    match record:
+        case ContentRecord(ref=ref):
+            bound_to = f"{ref.kind.name}/{ref.key}/".encode() + ref.digest
+            return "content", f"the content of {ref.key}", bound_to
+        case IngressKey(name=name):
+            return "private_key", f"the key of {name}", f"ingress key {name}".encode()
+        case SyncRecord(project=project):
+            bound_to = f"sync {project} {record.spec.url}".encode()
+            return "credentials", f"the sync of {project}", bound_to
+        case BackupTargetRecord():
+            name = f"backup target {record.name}"
+            return "credentials", name, f"{name} {record.spec.url}".encode()
+        case AlertTargetRecord():
+            name = f"alert target {record.target.name}"
+            return "url", name, name.encode()
+        case _:
+            assert_never(record)

@@ -18,6 +18,7 @@ import contextlib
 import dataclasses
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Any, Final
 
 from dray.errors import DrayError
@@ -25,28 +26,18 @@ from dray.model import (
     Assignment,
     Availability,
     ClusterRecord,
-    GossipKey,
     NodeRecord,
     ServiceKey,
     ServiceRecord,
-    ServiceRevision,
-    SlotKey,
     StoreRevision,
 )
-from dray.names import NodeId, SchedulerId
-from dray.scheduler.store.core.alert_records import ProblemLog
+from dray.names import NodeId
 from dray.scheduler.store.core.assignments import DamagedValue
-from dray.scheduler.store.core.codec import StoredValue, decode
+from dray.scheduler.store.core.codec import StoredValue, decode_as
 from dray.scheduler.store.core.keys import KeyKind, ParsedKey, parse_key
 from dray.scheduler.store.core.records import (
-    AuthorityRecord,
-    KeyringRecord,
     LeaderRecord,
-    MoveRecord,
-    MovesRecord,
     PendingRecord,
-    RebalancingRecord,
-    SealingRecord,
     StagedRecord,
     StagedWrite,
 )
@@ -54,10 +45,9 @@ from dray.scheduler.store.core.shared_environments import (
     shared_environment_key_of,
     with_environment,
 )
-from dray.scheduler.store.core.snapshot import Leader, Snapshot, VolumeKey
+from dray.scheduler.store.core.snapshot import Leader, Snapshot
 from dray.scheduler.store.core.subnets import subnet_of
 from dray.scheduler.store.interface import Change, Item
-from dray.views import Upgrade
 
 __all__ = ["DecodedChange", "StoreTables", "decode_change"]
 
@@ -82,68 +72,19 @@ class DecodedChange:
     staged_changes: tuple[DecodedChange, ...] = ()
     decode_error: str = ""
 
-
-@dataclass(frozen=True, slots=True)
-class _TableMapping:
-    """Maps one kind of key to its table, its key in that table, and the value to keep."""
-
-    table: str
-    key: Callable[[tuple[str, ...]], object]
-    value: Callable[[Any], object] = lambda value: value
+    @property
+    def index(self) -> Any:
+        """The key of the value in its table."""
+        build = self.key.kind.build_index
+        return self.raw_key if build is None else build(*self.key.parts)
 
 
-def _service_key_from_parts(parts: tuple[str, ...]) -> ServiceKey:
-    return ServiceKey(parts[0], parts[1])
-
-
-_TABLE_MAPPINGS: Final[dict[KeyKind, _TableMapping]] = {
-    KeyKind.SERVICE: _TableMapping("services", _service_key_from_parts),
-    KeyKind.REVISION: _TableMapping(
-        "revisions", lambda parts: (_service_key_from_parts(parts), ServiceRevision(int(parts[2])))
-    ),
-    KeyKind.NODE: _TableMapping("nodes", lambda parts: NodeId(parts[0])),
-    KeyKind.ASSIGNMENT: _TableMapping("assignments", lambda parts: NodeId(parts[0])),
-    KeyKind.VOLUME: _TableMapping("volume_pins", lambda parts: VolumeKey(parts[0], parts[1])),
-    KeyKind.JOB: _TableMapping(
-        "job_verdicts", lambda parts: SlotKey(parts[0], parts[1], int(parts[2]))
-    ),
-    KeyKind.ROLLOUT: _TableMapping("rollouts", _service_key_from_parts),
-    KeyKind.PROJECT: _TableMapping("projects", lambda parts: parts[0]),
-    KeyKind.SYNC: _TableMapping("syncs", lambda parts: parts[0]),
-    KeyKind.BACKUP_TARGET: _TableMapping("backup_targets", lambda parts: parts[0]),
-    KeyKind.BACKUP_STATUS: _TableMapping("backup_statuses", lambda parts: VolumeKey(*parts)),
-    KeyKind.ALERT_TARGET: _TableMapping("alert_targets", lambda parts: parts[0]),
-    KeyKind.SILENCE: _TableMapping("silences", lambda parts: parts[0]),
-    KeyKind.SCHEDULER: _TableMapping("schedulers", lambda parts: SchedulerId(parts[0])),
-    KeyKind.NODE_NAME: _TableMapping("node_names", lambda parts: parts[0], NodeId),
-    KeyKind.SUBNET: _TableMapping("subnets", lambda parts: int(parts[0]), NodeId),
-    KeyKind.VIP: _TableMapping(
-        "vips", lambda parts: parts[0], lambda text: ServiceKey(*text.split("/", 1))
-    ),
-    KeyKind.NODE_VERDICT: _TableMapping("node_verdicts", lambda parts: NodeId(parts[0])),
-    KeyKind.CRON: _TableMapping("cron_verdicts", _service_key_from_parts),
-    KeyKind.SCALING: _TableMapping("scalings", _service_key_from_parts),
-    KeyKind.RUN: _TableMapping(
-        "run_verdicts", lambda parts: (_service_key_from_parts(parts), int(parts[2]))
-    ),
-    KeyKind.EVENT: _TableMapping("events", lambda parts: int(parts[0]), lambda batch: batch.events),
-    KeyKind.PENDING_CHANGE: _TableMapping("pending", lambda parts: parts[0]),
-    KeyKind.DEPLOY_KEY: _TableMapping("deploy_keys", lambda parts: parts[0]),
-    KeyKind.TOKEN: _TableMapping("tokens", lambda parts: parts[0]),
-    KeyKind.USER: _TableMapping("users", lambda parts: parts[0]),
-    KeyKind.INGRESS_KEY: _TableMapping("ingress_keys", lambda parts: parts[0]),
-}
-_SEALED_KINDS: Final = frozenset(
-    {KeyKind.INGRESS_KEY, KeyKind.SYNC, KeyKind.BACKUP_TARGET, KeyKind.ALERT_TARGET}
-)
 _TABLE_NAMES: Final = (
-    "contents",
     "damaged",
-    "environments",
     "environment_keys",
     "mod_revisions",
     "sealed_by",
-    *(mapping.table for mapping in _TABLE_MAPPINGS.values()),
+    *(kind.field for kind in KeyKind if kind.field and kind.part_count),
 )
 
 
@@ -172,20 +113,18 @@ def decode_change(change: Change) -> DecodedChange | None:
         return DecodedChange(key, change.key, change.item, decode_error=damage)
 
 
-def _decode_item(key: ParsedKey, item: Item) -> DecodedChange | None:
-    decoded = decode(item)
-    if decoded is None:
-        return None
-    value = decoded[1]
+def _decode_item(key: ParsedKey, item: Item) -> DecodedChange:
+    value = decode_as(item, key.kind.record_class)
     if isinstance(value, Assignment) and value.node_id != key.parts[0]:
         raise DamagedValue(f"{item.key} holds the assignment of node {value.node_id}")
     if isinstance(value, StagedRecord):
         changes = (decode_change(_staged_change(write, item)) for write in value.writes)
         staged = tuple(change for change in changes if change is not None)
         return DecodedChange(key, item.key, item, None, staged)
-    if (mapping := _TABLE_MAPPINGS.get(key.kind)) is not None:
-        mapping.key(key.parts), mapping.value(value)  # an error in either also counts as damage
-    return DecodedChange(key, item.key, item, value)
+    change = DecodedChange(key, item.key, item, value)
+    if key.kind.field:
+        _ = change.index, key.kind.select(value)  # an error in either also counts as damage
+    return change
 
 
 def _staged_change(write: StagedWrite, part: Item) -> Change:
@@ -203,16 +142,7 @@ class StoreTables:
         """Start with nothing."""
         self._tables: dict[str, dict[Any, Any]] = {name: {} for name in _TABLE_NAMES}
         self._tables_shared_with_snapshot: set[str] = set()
-        self._cluster: ClusterRecord | None = None
-        self._keyring: tuple[GossipKey, ...] = ()
-        self._leader: Leader | None = None
-        self._authority: AuthorityRecord | None = None
-        self._key_rotation: SealingRecord | None = None
-        self._migration_target: MoveRecord | None = None
-        self._rebalancing: RebalancingRecord | None = None
-        self._rebalancing_status: MovesRecord | None = None
-        self._problem_log: ProblemLog | None = None
-        self._upgrade: Upgrade | None = None
+        self._singles: dict[str, Any] = {}  # the kinds with one record, by field
         self._cached_snapshot: Snapshot | None = None
         self._staged_parts_by_change: dict[
             str, dict[str, tuple[DecodedChange, ...]]
@@ -225,7 +155,7 @@ class StoreTables:
     @property
     def has_cluster(self) -> bool:
         """Whether the cluster's record exists: `dray init` was run."""
-        return self._cluster is not None
+        return "cluster" in self._singles
 
     def apply(self, changes: Iterable[DecodedChange]) -> None:
         """Apply the changes of one revision, or of a listing."""
@@ -237,9 +167,9 @@ class StoreTables:
                 pending_changes.append(change)
         for change in pending_changes:  # last: a listing may already contain some of its writes
             self._apply_staged(change)
-        if self._damaged_nodes and self._cluster is not None:
+        if self._damaged_nodes and self.has_cluster:
             placeholders = {
-                node_id: self._placeholder_node(node_id, self._cluster)
+                node_id: self._placeholder_node(node_id, self._singles["cluster"])
                 for node_id in self._damaged_nodes
             }
             self._writable_table("nodes").update(placeholders)
@@ -274,64 +204,23 @@ class StoreTables:
         )
 
     def _update_tables(self, change: DecodedChange) -> None:
-        match change.key.kind:
-            case KeyKind.CLUSTER:
-                assert change.value is None or isinstance(change.value, ClusterRecord)
-                self._cluster = change.value
-            case KeyKind.KEYRING:
-                record = change.value
-                self._keyring = record.keys if isinstance(record, KeyringRecord) else ()
-            case KeyKind.LEADER:
-                self._leader = _leader(change)
-            case KeyKind.AUTHORITY:
-                assert change.value is None or isinstance(change.value, AuthorityRecord)
-                self._authority = change.value
-            case KeyKind.SEALING_KEYS:
-                assert change.value is None or isinstance(change.value, SealingRecord)
-                self._key_rotation = change.value
-            case KeyKind.MIGRATION_TARGET:
-                assert change.value is None or isinstance(change.value, MoveRecord)
-                self._migration_target = change.value
-            case KeyKind.REBALANCING:
-                assert change.value is None or isinstance(change.value, RebalancingRecord)
-                self._rebalancing = change.value
-            case KeyKind.REBALANCING_STATUS:
-                assert change.value is None or isinstance(change.value, MovesRecord)
-                self._rebalancing_status = change.value
-            case KeyKind.PROBLEMS:
-                assert change.value is None or isinstance(change.value, ProblemLog)
-                self._problem_log = change.value
-            case KeyKind.UPGRADE:
-                assert change.value is None or isinstance(change.value, Upgrade)
-                self._upgrade = change.value
-            case KeyKind.REQUEST | KeyKind.PORTS:
-                pass
-            case KeyKind.CONTENT:
-                self._set_table_entry("contents", change.raw_key, change, lambda record: record.ref)
-                self._set_table_entry(
-                    "sealed_by", change.raw_key, change, lambda record: record.sealed_by
-                )
-            case KeyKind.ENVIRONMENT:
-                self._set_table_entry(
-                    "environments", change.raw_key, change, lambda record: record.variables
-                )
-            case KeyKind.STAGED_CHANGE:
-                self._track_staged_part(change)
-            case KeyKind.SERVICE | KeyKind.REVISION:
-                self._apply_service_change(change)
-            case KeyKind.SCALING:
-                key = _service_key_from_parts(change.key.parts)
-                self._set_table_entry("scalings", key, change, lambda verdict: verdict)
-                self._apply_scaling(key)
-            case kind:
-                if kind in _SEALED_KINDS:
-                    self._set_table_entry(
-                        "sealed_by", change.raw_key, change, lambda record: record.sealed_by
-                    )
-                mapping = _TABLE_MAPPINGS[kind]
-                self._set_table_entry(
-                    mapping.table, mapping.key(change.key.parts), change, mapping.value
-                )
+        kind = change.key.kind
+        if kind.is_sealed:
+            self._set_table_entry("sealed_by", change.raw_key, change, attrgetter("sealed_by"))
+        if kind is KeyKind.STAGED_CHANGE:
+            self._track_staged_part(change)
+        elif kind in (KeyKind.SERVICE, KeyKind.REVISION):
+            self._apply_service_change(change)
+        elif kind is KeyKind.LEADER:
+            self._singles[kind.field] = _leader(change)
+        elif kind.field and kind.part_count:
+            self._set_table_entry(kind.field, change.index, change, kind.select)
+        elif change.value is None:
+            self._singles.pop(kind.field, None)
+        elif kind.field:
+            self._singles[kind.field] = kind.select(change.value)
+        if kind is KeyKind.SCALING:
+            self._apply_scaling(change.index)
 
     def _track_staged_part(self, change: DecodedChange) -> None:
         """Keep a part of a staged change, or drop one that was applied or abandoned."""
@@ -356,9 +245,7 @@ class StoreTables:
 
     def _apply_service_change(self, change: DecodedChange) -> None:
         """Apply a change of a service's revision, with its environment wherever that is stored."""
-        mapping = _TABLE_MAPPINGS[change.key.kind]
-        key = mapping.key(change.key.parts)
-        record = change.value
+        kind, key, record = change.key.kind, change.index, change.value
         environment_key = (
             shared_environment_key_of(record) if isinstance(record, ServiceRecord) else None
         )
@@ -374,13 +261,13 @@ class StoreTables:
                 self._writable_table("environment_keys")[change.raw_key] = environment_key
         elif change.raw_key in self._tables["environment_keys"]:
             del self._writable_table("environment_keys")[change.raw_key]
-        if record is not None and self._stored_record(mapping.table, key) == record:
+        if record is not None and self._stored_record(kind.field, key) == record:
             return  # a staged write reached its key; the table already has it
         self._set_table_entry(
-            mapping.table, key, dataclasses.replace(change, value=record), mapping.value
+            kind.field, key, dataclasses.replace(change, value=record), kind.select
         )
         if change.key.kind is KeyKind.SERVICE:
-            service = _service_key_from_parts(change.key.parts)
+            service = ServiceKey(*change.key.parts)
             self._stored_autoscaled_services.pop(service, None)
             if isinstance(record, ServiceRecord) and record.spec.dray.autoscale is not None:
                 self._stored_autoscaled_services[service] = record
@@ -408,24 +295,11 @@ class StoreTables:
         Args:
             revision: The store revision that the tables are at.
         """
-        assert self._cluster is not None, "no cluster record"
+        assert self.has_cluster, "no cluster record"
         if self._cached_snapshot is not None and self._cached_snapshot.revision == revision:
             return self._cached_snapshot
         self._tables_shared_with_snapshot = set(_TABLE_NAMES)
-        self._cached_snapshot = Snapshot(
-            cluster=self._cluster,
-            revision=revision,
-            keyring=self._keyring,
-            leader=self._leader,
-            authority=self._authority,
-            sealing=self._key_rotation,
-            moving=self._migration_target,
-            rebalancing=self._rebalancing,
-            moves=self._rebalancing_status,
-            problem_log=self._problem_log,
-            upgrade=self._upgrade,
-            **self._tables,
-        )
+        self._cached_snapshot = Snapshot(revision=revision, **(self._singles | self._tables))
         return self._cached_snapshot
 
     def _record_mod_revision(self, change: DecodedChange) -> None:
@@ -460,16 +334,7 @@ def _leader(change: DecodedChange) -> Leader | None:
 
 
 assert {field.name for field in dataclasses.fields(Snapshot)} == {
-    "cluster",
     "revision",
-    "keyring",
-    "leader",
-    "authority",
-    "sealing",
-    "moving",
-    "rebalancing",
-    "moves",
-    "problem_log",
-    "upgrade",
+    *(kind.field for kind in KeyKind if kind.field),
     *_TABLE_NAMES,
 }, "a part of Snapshot has no table"

@@ -49,7 +49,7 @@ class Repositories:
 
     def read_credentials(self, target: BackupTargetRecord) -> BackupCredentials:
         """Decrypt a target's credentials."""
-        unsealed = self._environment.sealer.unseal_backup_target(target)
+        unsealed = self._environment.sealer.unseal(target)
         return from_bytes(unsealed.credentials, BackupCredentials)
 
     async def derive_node_password(self, passphrase: str) -> str:

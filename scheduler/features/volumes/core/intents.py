@@ -9,6 +9,7 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.core import promotion
 from dray.scheduler.features.volumes.core.operations import Postponed
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import find_node
@@ -37,7 +38,7 @@ def choose_destination(
         )
     if requested == group.node_id:
         raise FailedPrecondition(f"{group.display_name} is on {view.name_of(requested)} already")
-    if reason := promotion.explain_immovable(group):
+    if reason := explain_immovable(group):
         raise FailedPrecondition(f"{group.display_name} cannot move: {reason}")
     refuse_if_busy(view, group)
     candidates = [requested] if requested else sorted(group.holders, key=lambda n: n not in synced)

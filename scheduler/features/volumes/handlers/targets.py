@@ -54,7 +54,7 @@ class TargetHandlers(VolumeHandlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             targets.check_target(snapshot, request.name, spec, credentials)
             record = BackupTargetRecord(request.name, spec, to_bytes(credentials))
-            sealed = environment.sealer.seal_backup_target(record)
+            sealed = environment.sealer.seal(record)
             return targets.set_target(snapshot, sealed, call, may_replace=request.replace)
 
         # A refused target must not leave a repository behind.

@@ -29,6 +29,7 @@ from dray.scheduler.features.volumes.rounds import run_round
 from dray.scheduler.features.volumes.steps.transfers import list_stored_volumes
 from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.nodes.core.image_sources import can_copy_by_name
+from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_images
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft
@@ -121,7 +122,7 @@ async def promote(attempt: Attempt) -> None:
 
     def describe(view: ReplicationView, group: VolumeGroup) -> list[EventDraft]:
         # An apply may have tied the services to their node since they were stopped.
-        if reason := promotion.explain_immovable(group) or view.explain_ineligible(group, node_id):
+        if reason := explain_immovable(group) or view.explain_ineligible(group, node_id):
             raise FailedPrecondition(f"{group.display_name} cannot move: {reason}")
         return promotion.describe_move(view, group, node_id, operation.by)
 

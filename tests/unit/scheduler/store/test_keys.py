@@ -15,4 +15,4 @@ status/runs status/scaling status/volumes subnets tokens users vips
 def test_keys_in_etcd_stay() -> None:
     """A key that is called otherwise hides what older releases have written; new ones may come."""
     assert KEY_ROOT == "/dray/v1/"
-    assert set(STORED.split()) <= {kind.value for kind in KeyKind}
+    assert set(STORED.split()) <= {kind.path for kind in KeyKind}

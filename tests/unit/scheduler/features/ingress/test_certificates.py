@@ -119,7 +119,7 @@ async def test_a_certificate_is_stored_sealed_and_a_failure_with_its_reason() ->
     keys = mirror.snapshot.ingress_keys
     assert keys["shop.internal"].sealed_by == sealer.active_key_number
     assert b"PRIVATE KEY" not in keys["shop.internal"].private_key
-    assert b"PRIVATE KEY" in sealer.unseal_ingress_key(keys["shop.internal"]).private_key
+    assert b"PRIVATE KEY" in sealer.unseal(keys["shop.internal"]).private_key
     assert "no such secret" in keys["own.example.com"].problem
     assert keys["own.example.com"].failures == 1
 

@@ -21,7 +21,7 @@ async def test_proxies_keep_what_they_have_until_the_leader_knows_better() -> No
     """One that has not planned yet says nothing; one damaged key leaves the others alone."""
     sealer = Sealer(secrets.token_bytes(KEY_BYTES), secrets.token_bytes)
     whole, other = (
-        sealer.seal_ingress_key(IngressKey(host, host.encode(), b"key"))
+        sealer.seal(IngressKey(host, host.encode(), b"key"))
         for host in ("shop.internal", "shop.example.com")
     )
     damaged = replace(other, private_key=other.private_key[::-1])

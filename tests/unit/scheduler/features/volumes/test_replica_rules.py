@@ -37,7 +37,11 @@ from dray.scheduler.features.volumes.core import promotion, snapshots
 from dray.scheduler.features.volumes.core.cleanup import plan_cleanup
 from dray.scheduler.features.volumes.core.holders import choose_holders
 from dray.scheduler.features.volumes.core.promotion import Takeover
-from dray.scheduler.planning.replication.drains import list_drain_moves, list_movable_volumes
+from dray.scheduler.planning.replication.drains import (
+    explain_anonymous_data,
+    list_drain_moves,
+    list_movable_volumes,
+)
 from dray.scheduler.planning.replication.groups import (
     lineage_of,
     list_group_images,
@@ -614,7 +618,7 @@ def test_the_anonymous_files_of_every_replica_count():
     for replicas, slot in ((2, 2), (0, 1)):
         data = frozenset({(a_slot(slot, "db"), "/pg")})
         view = with_node(protected(service(replicas=replicas)), N1, anonymous_data=data)
-        assert "/pg" in promotion.explain_anonymous_data(group_of(view), view)
+        assert "/pg" in explain_anonymous_data(group_of(view), view)
 
 
 def test_a_replica_is_a_remnant_if_its_volume_has_started_empty():
