@@ -20,6 +20,7 @@ from dray.docker_api.core.rollbacks import build_restored_spec, is_rolled_back, 
 from dray.errors import NotFound, Unavailable
 from dray.model import AttemptReport, ClusterRecord, ProjectSpec, ServiceKey, ServiceRecord
 from dray.names import TaskId
+from dray.utils.polling import poll
 from dray.views import ResponseHeader, Service, Task
 
 __all__ = ["CachedCluster", "Connector"]
@@ -132,15 +133,13 @@ class CachedCluster:
         Raises:
             Unavailable: There is none.
         """
-        deadline_s = self._clock.monotonic_s() + _LEADER_TIMEOUT_S
-        while not (reply := await call()).header.is_observed:
-            if self._clock.monotonic_s() >= deadline_s:
-                raise Unavailable(
-                    "the cluster has no leader, so the state of its tasks is unknown",
-                    hint="see `dray status`",
-                )
-            await self._clock.sleep(_POLL_INTERVAL_S)
-        return reply
+        async for _ in poll(self._clock, _POLL_INTERVAL_S, _LEADER_TIMEOUT_S):
+            if (reply := await call()).header.is_observed:
+                return reply
+        raise Unavailable(
+            "the cluster has no leader, so the state of its tasks is unknown",
+            hint="see `dray status`",
+        )
 
     async def get_cluster_record(self, client: Client) -> ClusterRecord:
         """Return the cluster's record, fetched once."""

@@ -62,6 +62,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.names import check_project_name, check_service_name
+from dray.utils.polling import poll
 from dray.views import Service
 
 __all__ = ["WriteHandlers"]
@@ -475,17 +476,14 @@ class WriteHandlers:
         Raises:
             FailedPrecondition: It is still there.
         """
-        deadline_s = self._clock.monotonic_s() + _REMOVAL_TIMEOUT_S
-        while True:
+        async for _ in poll(self._clock, _POLL_INTERVAL_S, _REMOVAL_TIMEOUT_S):
             projects = {
                 project.spec.name: project for project in await self._cluster.fetch_projects(client)
             }
             stored = projects.get(name)
             if stored is None or not stored.project.is_removing:
                 return stored
-            if self._clock.monotonic_s() >= deadline_s:
-                raise FailedPrecondition(f"stack {name} is still being removed", hint="try again")
-            await self._clock.sleep(_POLL_INTERVAL_S)
+        raise FailedPrecondition(f"stack {name} is still being removed", hint="try again")
 
     async def _fetch_resource_names(self, client: Client) -> dict[str, dict[str, str]]:
         projects = await self._cluster.fetch_projects(client)

@@ -1,4 +1,4 @@
-"""Starts and stops child processes that log to files and exit with this process."""
+"""Starts child processes that log to files and exit with this process."""
 
 from __future__ import annotations
 
@@ -7,21 +7,20 @@ import contextlib
 import fcntl
 import os
 import shutil
-import signal
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import BinaryIO, Final
 
 from dray.errors import FailedPrecondition
-from dray.utils.timeouts import cleanup_timeout
+from dray.utils.processes import start_process
+from dray.utils.programs import STDOUT
 
 __all__ = [
     "DRAY",
     "read_log_tail",
     "rotate_oversized_log",
-    "start_process",
-    "stop_process",
+    "start_logged_process",
     "try_lock_file",
 ]
 
@@ -34,7 +33,7 @@ LOG_TAIL_LINES: Final = 15
 LOG_TAIL_BYTES: Final = 16_384
 
 
-async def start_process(
+async def start_logged_process(
     name: str, command: Sequence[str], log: Path, files: Sequence[int] = ()
 ) -> asyncio.subprocess.Process:
     """Start a process that exits with this one and does not receive Ctrl-C.
@@ -50,32 +49,13 @@ async def start_process(
     """
     try:
         with await asyncio.to_thread(_open_log, log) as output:
-            return await asyncio.create_subprocess_exec(
-                *await asyncio.to_thread(_with_parent_death_signal, command),
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=output,
-                stderr=asyncio.subprocess.STDOUT,
-                start_new_session=True,
-                pass_fds=files,
+            argv = await asyncio.to_thread(_with_parent_death_signal, command)
+            return await start_process(
+                argv, stdout=output, stderr=STDOUT, start_new_session=True, pass_fds=files
             )
     except OSError as error:
         path = error.filename or command[0]
         raise FailedPrecondition(f"{name} cannot be started: {path}: {error.strerror}") from error
-
-
-async def stop_process(process: asyncio.subprocess.Process, timeout_s: float) -> bool:
-    """Send SIGTERM, then SIGKILL after the timeout; return whether SIGTERM sufficed."""
-    if process.returncode is None:
-        with contextlib.suppress(ProcessLookupError):
-            process.send_signal(signal.SIGTERM)
-    try:
-        async with cleanup_timeout(timeout_s):
-            await process.wait()
-    except TimeoutError:
-        process.kill()
-        await process.wait()
-        return False
-    return True
 
 
 def rotate_oversized_log(path: Path) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
@@ -47,6 +48,7 @@ from dray.model import ClusterRecord, NodeCondition
 from dray.node.network.core.wireguard import list_key_numbers
 from dray.tls import Tls
 from dray.utils.atomic_files import write_file
+from dray.utils.polling import poll
 from dray.views import ManagerKeys, TokenKind
 
 if TYPE_CHECKING:
@@ -212,10 +214,9 @@ class HostSetup:
 
     async def wait_for_rejoined_nodes(self, cluster: CreatedCluster) -> tuple[str, ...]:
         """Wait until all nodes have rejoined; return the names of those missing at timeout."""
-        clock = self._steps.clock
-        started_s, ready_count = clock.monotonic_s(), 0
+        ready_count = 0
         async with Client([HostPort(cluster.address, API_PORT)], tls=cluster.admin_tls) as client:
-            while True:
+            async for waited_s in poll(self._steps.clock, 1.0, math.inf):
                 with contextlib.suppress(Unavailable, DeadlineExceeded):  # etcd is adding a member
                     nodes = (await client.list_nodes()).nodes
                     missing = [node for node in nodes if node.condition is not NodeCondition.READY]
@@ -224,9 +225,9 @@ class HostSetup:
                         self._steps.report_progress(
                             f"{ready_count} of {len(nodes)} nodes have certificates"
                         )
-                    if not missing or clock.monotonic_s() - started_s > REJOIN_TIMEOUT_S:
-                        return tuple(sorted(node.record.name for node in missing))
-                await clock.sleep(1.0)
+                    if not missing or waited_s > REJOIN_TIMEOUT_S:
+                        break
+        return tuple(sorted(node.record.name for node in missing))
 
     async def _start_first_manager(
         self,

@@ -56,6 +56,7 @@ from dray.model import NodeCondition
 from dray.node.agent.disk.data_directory import has_unadmitted_node_id, load_or_create_node_id
 from dray.tls import Tls
 from dray.utils.atomic_files import write_file
+from dray.utils.polling import poll
 from dray.views import TokenKind
 
 __all__ = ["HostOptions", "SetupSteps"]
@@ -377,7 +378,7 @@ class SetupSteps:
         def is_admitted() -> bool:
             return config.exists() and not self.was_node_removed()
 
-        async def poll() -> bool:
+        async def check_admission() -> bool:
             nonlocal reported
             if await asyncio.to_thread(is_admitted):
                 return True
@@ -390,7 +391,7 @@ class SetupSteps:
                 self.report_progress(f"{'node':<10} waits for the leader: {problem}")
             raise Unavailable(problem)
 
-        await self.wait_for_daemon("node", poll)
+        await self.wait_for_daemon("node", check_admission)
 
     def was_node_removed(self) -> bool:
         """Return whether this host's node was removed, and has not been admitted again."""
@@ -438,9 +439,8 @@ class SetupSteps:
         Raises:
             FailedPrecondition: It does not run, or is not ready after `READY_TIMEOUT_S`.
         """
-        started_s = self.clock.monotonic_s()
         down_since_s = None
-        while True:
+        async for _ in poll(self.clock, POLL_INTERVAL_S, READY_TIMEOUT_S):
             reason = ""
             try:
                 if await is_done():
@@ -454,13 +454,11 @@ class SetupSteps:
             down_since_s = (down_since_s or now_s) if failure else None
             if down_since_s is not None and now_s - down_since_s > DAEMON_DOWN_TIMEOUT_S:
                 raise FailedPrecondition(f"{name} is not running; its last output:\n{failure}")
-            if now_s - started_s > READY_TIMEOUT_S:
-                suffix = f": {reason}" if reason else ""
-                raise FailedPrecondition(
-                    f"{name} is not ready after {READY_TIMEOUT_S / 60:.0f} minutes{suffix}",
-                    hint="run the command again once the cause is fixed",
-                )
-            await self.clock.sleep(POLL_INTERVAL_S)
+        suffix = f": {reason}" if reason else ""
+        raise FailedPrecondition(
+            f"{name} is not ready after {READY_TIMEOUT_S / 60:.0f} minutes{suffix}",
+            hint="run the command again once the cause is fixed",
+        )
 
     # --- certificates ---
 

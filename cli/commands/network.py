@@ -122,9 +122,9 @@ async def _change(client: Client, args: argparse.Namespace, context: Context) ->
     from dray.clock import SystemClock
     from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
     from dray.model import EncryptionPhase
+    from dray.utils.polling import poll
 
-    clock = SystemClock()
-    deadline_s, shown = clock.monotonic_s() + args.timeout, ""
+    shown = ""
     response = await client.set_network_encryption(
         encrypt=not args.off,
         rotate_key=args.action == "rotate-key",
@@ -133,17 +133,18 @@ async def _change(client: Client, args: argparse.Namespace, context: Context) ->
     )
     assert response.encryption is not None
     state = begun = response.encryption
-    while state.phase is not EncryptionPhase.STABLE:
+    async for waited_s in poll(SystemClock(), POLL_INTERVAL_S, args.timeout):
+        with contextlib.suppress(Unavailable, DeadlineExceeded):  # the next leader continues
+            newer = await _fetch_state(client) if waited_s else begun
+            state = newer if newer.step >= state.step else state
+        if state.phase is EncryptionPhase.STABLE:
+            break
         if (progress := describe_progress(state)) != shown:
             context.warn(shown := progress)
-        if clock.monotonic_s() >= deadline_s:
-            raise DeadlineExceeded(
-                "the change is still in progress", hint="`dray network status` shows how far it is"
-            )
-        await clock.sleep(POLL_INTERVAL_S)
-        with contextlib.suppress(Unavailable, DeadlineExceeded):  # the next leader continues
-            newer = await _fetch_state(client)
-            state = newer if newer.step >= state.step else state
+    else:
+        raise DeadlineExceeded(
+            "the change is still in progress", hint="`dray network status` shows how far it is"
+        )
     if state.key_number != begun.next_key_number:
         raise FailedPrecondition(
             state.failure or "another change has replaced this one",

@@ -9,6 +9,7 @@ import signal
 import sys
 from collections.abc import Sequence
 
+from dray.utils.processes import start_process
 from dray.utils.terminal_text import escape_line
 
 __all__ = ["run_in_terminal"]
@@ -25,7 +26,7 @@ async def run_in_terminal(arguments: Sequence[str], access: Sequence[str]) -> No
     command = (sys.executable, "-P", "-m", "dray.cli", *access, *arguments)
     old_handler = signal.signal(signal.SIGINT, lambda *_: None)  # Ctrl-C stops only the child
     try:
-        process = await asyncio.create_subprocess_exec(*command)
+        process = await start_process(command, stdin=None)
         await process.wait()
         with contextlib.suppress(EOFError):
             await asyncio.to_thread(input, "\nPress Enter to return to dray ui. ")

@@ -15,6 +15,7 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.bundle.running import list_bundled_etcd
 from dray.client import Client, ClientLimits
+from dray.clock import SystemClock
 from dray.cluster.ports import API_PORT, GOSSIP_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.processes import DRAY, try_lock_file
@@ -25,6 +26,9 @@ from dray.host.supervision.supervisor import RESTART_BACKOFF, ProcessSupervisor
 from dray.model import NodeCondition
 from dray.names import dns_label
 from dray.retry import Backoff
+from dray.utils.polling import poll
+from dray.utils.processes import start_process
+from dray.utils.programs import PIPE, STDOUT
 
 __all__ = ["DevCluster", "DevSettings", "create_supervisor"]
 
@@ -134,10 +138,9 @@ class DevCluster:
         settings = self._settings
         ports = (settings.etcd_port, settings.etcd_port + 1, settings.api_port)
         for port in (*ports, settings.metrics_port, settings.metrics_port + 1):
-            for _ in range(round(STOP_TIMEOUT_S / POLL_INTERVAL_S)):
+            async for _ in poll(SystemClock(), POLL_INTERVAL_S, STOP_TIMEOUT_S):
                 if not await _create_port_probe(port)():
                     break
-                await asyncio.sleep(POLL_INTERVAL_S)
             else:
                 raise FailedPrecondition(
                     f"port {port} of this host is in use", hint="is another `dray dev` running?"
@@ -146,12 +149,7 @@ class DevCluster:
     async def _run_dray_init(self, supervisor: ProcessSupervisor) -> None:
         """Run `dray init`, which does nothing if an earlier run created the cluster."""
         command = (*DRAY, "init", "--if-absent", "--etcd", self._settings.etcd_url)
-        process = await asyncio.create_subprocess_exec(
-            *command,
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-        )
+        process = await start_process(command, stdout=PIPE, stderr=STDOUT)
         idle_timeout = supervisor.create_idle_timeout(INIT_TIMEOUT_S, process.pid)
         finished = asyncio.create_task(process.communicate())
         while not (await asyncio.wait({finished}, timeout=POLL_INTERVAL_S))[0]:

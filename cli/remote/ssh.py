@@ -22,6 +22,8 @@ from pathlib import Path
 from typing import Final
 
 from dray.errors import DrayError, FailedPrecondition, Unavailable, UsageError
+from dray.utils.processes import start_process
+from dray.utils.programs import PIPE, STDOUT
 
 __all__ = ["STEP_TIMEOUT_S", "SshSession", "read_steps", "validate_destination"]
 
@@ -216,7 +218,7 @@ class SshSession:
         head: bytes,
         upload: Path | None = None,
         report: Callable[[str], None] | None = None,
-        stderr: int = asyncio.subprocess.STDOUT,
+        stderr: int = STDOUT,
     ) -> _Result:
         options = ("-oControlMaster=no", "-oBatchMode=yes")
         process = await self._spawn(options, command, stderr=stderr)
@@ -229,15 +231,11 @@ class SshSession:
         return result
 
     async def _spawn(
-        self, options: Sequence[str], *command: str, stderr: int = asyncio.subprocess.STDOUT
+        self, options: Sequence[str], *command: str, stderr: int = STDOUT
     ) -> asyncio.subprocess.Process:
+        argv = ("ssh", *self._options, *options, "--", self.destination, *command)
         try:
-            return await asyncio.create_subprocess_exec(
-                *("ssh", *self._options, *options, "--", self.destination, *command),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=stderr,
-            )
+            return await start_process(argv, stdin=PIPE, stdout=PIPE, stderr=stderr)
         except FileNotFoundError as error:
             raise Unavailable("ssh is not installed here", hint="install OpenSSH") from error
 

@@ -25,6 +25,7 @@ from dray.deploy.waiting import wait_for_outcome
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound
 from dray.images import registry_of
 from dray.model import UNPUBLISHED, ProjectSpec, PublishMode
+from dray.utils.polling import poll
 from dray.utils.timeouts import cleanup_timeout
 from dray.views import ChangeKind
 
@@ -279,8 +280,7 @@ class Migrator:
         names = {
             f"{project.name}/{service.name}" for project in projects for service in project.services
         }
-        deadline_s = self._clock.monotonic_s() + _PORT_PUBLISH_TIMEOUT_S
-        while True:
+        async for _ in poll(self._clock, _POLL_INTERVAL_S, _PORT_PUBLISH_TIMEOUT_S):
             nodes = (await self._client.list_nodes()).nodes
             conflicts = [
                 f"{node.record.name}: {fault.message}"
@@ -290,11 +290,8 @@ class Migrator:
             ]
             if not conflicts:
                 return
-            if self._clock.monotonic_s() >= deadline_s:
-                for line in conflicts:
-                    self._context.warn(f"warning: {line}")
-                return
-            await self._clock.sleep(_POLL_INTERVAL_S)
+        for line in conflicts:
+            self._context.warn(f"warning: {line}")
 
     # --- rollback ---
 

@@ -24,6 +24,7 @@ from dray.docker_api.core.requests import get_object, get_string
 from dray.docker_api.core.values import Json
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.engine_client import EngineClient
+from dray.utils.polling import poll
 
 __all__ = ["extract_secrets"]
 
@@ -163,9 +164,8 @@ async def _temporary_service(
 
 async def _wait_for_container(engine: EngineClient, clock: Clock, service: str) -> str:
     """Return the id of the container of a service's only task, when it runs."""
-    deadline_s = clock.monotonic_s() + _START_TIMEOUT_S
     reason = "no task has started"
-    while clock.monotonic_s() < deadline_s:
+    async for _ in poll(clock, _POLL_INTERVAL_S, _START_TIMEOUT_S):
         for task in await list_tasks(engine, service):
             status = get_object(task, "Status")
             reason = (
@@ -177,7 +177,6 @@ async def _wait_for_container(engine: EngineClient, clock: Clock, service: str) 
                 return get_container_id(task)
             if get_string(status, "State") in ("failed", "rejected", "complete"):
                 raise FailedPrecondition(f"cannot read the Swarm's secrets: {reason}")
-        await clock.sleep(_POLL_INTERVAL_S)
     raise DeadlineExceeded(
         f"the Swarm's secrets were not available within {_START_TIMEOUT_S:g} s: {reason}"
     )
@@ -185,9 +184,9 @@ async def _wait_for_container(engine: EngineClient, clock: Clock, service: str) 
 
 async def _wait_until_tasks_removed(engine: EngineClient, clock: Clock, service: str) -> None:
     """Wait until a removed service has no task; until then its image is in use."""
-    deadline_s = clock.monotonic_s() + _START_TIMEOUT_S
-    while await list_tasks(engine, service) and clock.monotonic_s() < deadline_s:
-        await clock.sleep(_POLL_INTERVAL_S)
+    async for _ in poll(clock, _POLL_INTERVAL_S, _START_TIMEOUT_S):
+        if not await list_tasks(engine, service):
+            return
 
 
 async def _read_container_file(engine: EngineClient, container: str, path: str) -> bytes:

@@ -14,6 +14,7 @@ from dray.docker_api.core.requests import get_object, get_string
 from dray.docker_api.core.values import Json
 from dray.errors import DeadlineExceeded
 from dray.machine.engine_client import EngineClient
+from dray.utils.polling import poll
 
 __all__ = ["SwarmServices"]
 
@@ -81,18 +82,18 @@ class SwarmServices:
         await call_swarm(self._engine, lambda api: api.post_verbatim(path, spec, version=version))
 
     async def _wait_until_stopped(self, services: Collection[str]) -> None:
-        deadline_s = self._clock.monotonic_s() + self._timeout_s
-        while running := [
-            task
-            for task in await list_tasks(self._engine, *services)
-            if get_string(task, "NodeID")
-            and get_string(get_object(task, "Status"), "State") not in _FINISHED_TASK_STATES
-        ]:
-            if self._clock.monotonic_s() >= deadline_s:
-                node = get_string(running[0], "NodeID")
-                raise DeadlineExceeded(
-                    f"{len(running)} tasks of the Swarm have not stopped after {self._timeout_s:g} "
-                    f"s, one of them on its node {node}",
-                    hint="see `docker node ls`",
-                )
-            await self._clock.sleep(_POLL_INTERVAL_S)
+        async for _ in poll(self._clock, _POLL_INTERVAL_S, self._timeout_s):
+            running = [
+                task
+                for task in await list_tasks(self._engine, *services)
+                if get_string(task, "NodeID")
+                and get_string(get_object(task, "Status"), "State") not in _FINISHED_TASK_STATES
+            ]
+            if not running:
+                return
+        node = get_string(running[0], "NodeID")
+        raise DeadlineExceeded(
+            f"{len(running)} tasks of the Swarm have not stopped after {self._timeout_s:g} "
+            f"s, one of them on its node {node}",
+            hint="see `docker node ls`",
+        )

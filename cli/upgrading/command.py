@@ -23,6 +23,7 @@ from dray.errors import (
     Unavailable,
     UsageError,
 )
+from dray.utils.polling import poll
 from dray.views import GetUpgradeResponse, NodeUpgradeState, Upgrade, UpgradeBundle, UpgradePhase
 
 __all__ = ["fetch_upgrade", "follow_upgrade", "run_upgrade", "upload_bundle"]
@@ -142,19 +143,17 @@ async def follow_upgrade(client: Client, started: Upgrade, context: Context) -> 
 
 async def _poll(client: Client) -> GetUpgradeResponse:
     """Return the latest upgrade; schedulers and etcd restart meanwhile."""
-    deadline_s = client.clock.monotonic_s() + OUTAGE_TIMEOUT_S
-    while True:
+    async for _ in poll(client.clock, POLL_INTERVAL_S, OUTAGE_TIMEOUT_S):
         try:
             return await client.get_upgrade()
         except DrayError as error:
             if error.code is ErrorCode.PERMISSION_DENIED:
                 raise
-            if client.clock.monotonic_s() > deadline_s:
-                raise DeadlineExceeded(
-                    f"the cluster does not respond: {error.message}",
-                    hint="`dray upgrade` shows how far the upgrade is",
-                ) from error
-        await client.clock.sleep(POLL_INTERVAL_S)
+            last_error = error
+    raise DeadlineExceeded(
+        f"the cluster does not respond: {last_error.message}",
+        hint="`dray upgrade` shows how far the upgrade is",
+    ) from last_error
 
 
 def _verify_bundles(paths: Sequence[Path]) -> list[Bundle]:

@@ -24,6 +24,7 @@ from dray.cluster.upgrade_rules import (
 )
 from dray.errors import DrayError, FailedPrecondition
 from dray.model import NodeCondition
+from dray.utils.polling import poll
 from dray.views import NodeUpgrade, NodeUpgradeState
 
 __all__ = ["list_old_nodes", "upgrade_over_ssh"]
@@ -128,13 +129,12 @@ async def _back_up(setup: RemoteSetup, hosts: Sequence[Host], program: str) -> N
 
 
 async def _wait_until_healthy(client: Client, switched: Sequence[str], timeout_s: float) -> None:
-    deadline_s = client.clock.monotonic_s() + timeout_s
-    while problem := await _find_health_problem(client, switched):
-        if client.clock.monotonic_s() >= deadline_s:
-            raise FailedPrecondition(
-                f"no further node can restart safely: {problem}", hint="see `dray status`"
-            )
-        await client.clock.sleep(POLL_INTERVAL_S)
+    async for _ in poll(client.clock, POLL_INTERVAL_S, timeout_s):
+        if not (problem := await _find_health_problem(client, switched)):
+            return
+    raise FailedPrecondition(
+        f"no further node can restart safely: {problem}", hint="see `dray status`"
+    )
 
 
 async def _find_health_problem(client: Client, switched: Sequence[str]) -> str:

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.exit_status import ExitCode
 from dray.cli.views.syncs import format_state
 from dray.errors import NotFound
+from dray.utils.polling import poll
 from dray.views import SyncState
 
 if TYPE_CHECKING:
@@ -43,11 +43,10 @@ async def wait_for_sync(
     is_forced: bool = False,
 ) -> ExitCode:
     """Print the states of a sync from `store_revision` on, until one is final."""
-    deadline_s, last_line = client.clock.monotonic_s() + timeout_s, ""
-    outcome = None
+    outcome, last_line = None, ""
     notes: tuple[str, ...] = ()
-    while outcome is None and client.clock.monotonic_s() < deadline_s:
-        await asyncio.sleep(_POLL_INTERVAL_S)
+    await client.clock.sleep(_POLL_INTERVAL_S)
+    async for _ in poll(client.clock, _POLL_INTERVAL_S, timeout_s - _POLL_INTERVAL_S):
         reply = await client.list_syncs(project)
         if reply.header.store_revision < store_revision:
             continue
@@ -63,6 +62,8 @@ async def wait_for_sync(
         outcome = _OUTCOME_BY_STATE.get(sync.state)
         if is_forced and sync.state is SyncState.ERROR:
             outcome = _FORCE_ERROR_OUTCOME
+        if outcome is not None:
+            break
     status, next_step = outcome or _TIMEOUT_OUTCOME
     for note in filter(None, (*notes, next_step.format(project))):
         context.warn(note)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Callable
 from typing import Final
 
@@ -11,6 +10,7 @@ from docker.credentials.errors import CredentialsNotFound
 from docker.credentials.store import Store
 
 from dray.errors import FailedPrecondition
+from dray.utils.programs import run_program
 
 __all__ = ["CredentialHelper"]
 
@@ -47,19 +47,15 @@ class CredentialHelper(Store):
 
     def _execute(self, subcmd: str, data_input: bytes) -> bytes:
         try:
-            result = subprocess.run(
-                (self.program, subcmd),
-                input=data_input,
-                capture_output=True,
-                timeout=HELPER_TIMEOUT_S,
-                check=False,
+            result = run_program(
+                (self.program, subcmd), timeout_s=HELPER_TIMEOUT_S, stdin=data_input
             )
-        except (OSError, subprocess.TimeoutExpired) as error:
+        except OSError as error:
             raise FailedPrecondition(f"cannot run {self.program}: {error}") from error
-        if not result.returncode:
-            return result.stdout
+        if not result.status:
+            return result.output
         # A failing helper stops nothing: public images need no login.
-        output = " ".join((result.stdout or result.stderr).decode(errors="replace").split())
+        output = " ".join((result.text or result.errors).split())
         if output and _NOT_FOUND_MESSAGE not in output:
             problem = f"{self.program} returned no login for {data_input.decode()}"
             self._warn(f"warning: {problem}: {output[:MAX_ERROR_LENGTH]}")

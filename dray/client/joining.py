@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
@@ -22,6 +23,7 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.names import ClusterId
 from dray.tls import Tls
+from dray.utils.polling import poll
 
 if TYPE_CHECKING:
     from dray.views import JoinResponse
@@ -164,19 +166,16 @@ async def wait_for_scheduler(address: HostPort, text: str, limit_s: float) -> No
         DrayError: The last failure when the timeout expired.
     """
     token, clock = Token.parse(text), SystemClock()
-    started_s = clock.monotonic_s()
-    while True:
-        remaining_s = limit_s - (clock.monotonic_s() - started_s)
+    async for waited_s in poll(clock, _RETRY_INTERVAL_S, math.inf):
         try:
             probe = await asyncio.to_thread(
                 probe_scheduler, address, token.create_tls_credentials(clock.unix_s())
             )
-            if probe is ProbeResult.ACCEPTED or remaining_s <= 0:
+            if probe is ProbeResult.ACCEPTED or waited_s >= limit_s:
                 return  # on timeout, `join_with_token` reports the error
         except DrayError:
-            if remaining_s <= 0:
+            if waited_s >= limit_s:
                 raise
-        await clock.sleep(_RETRY_INTERVAL_S)
 
 
 def _format_duration(seconds: float) -> str:

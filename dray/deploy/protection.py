@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError, ErrorCode
 from dray.model import JOB_KINDS, MountKind, ProjectSpec
+from dray.utils.polling import poll
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -32,9 +33,9 @@ async def check_protection(
         clock: None: the system's.
     """
     keys = _list_replicated_keys(project)
-    clock = clock or SystemClock()
-    began_s = clock.monotonic_s()
-    while keys:
+    if not keys:
+        return []
+    async for waited_s in poll(clock or SystemClock(), POLL_INTERVAL_S, VERDICT_TIMEOUT_S):
         try:
             listed = (await client.list_replicated_volumes(project.name)).volumes
         except DrayError as error:
@@ -43,16 +44,14 @@ async def check_protection(
             return [f"the replicas of project {project.name} are not confirmed: {cause}"]
         volumes = {key: next((v for v in listed if v.volume == key), None) for key in keys}
         gaps = {key: gap for key, volume in volumes.items() if (gap := _describe_gap(volume))}
-        waited_s = clock.monotonic_s() - began_s
         is_final = waited_s >= STALE_PROBLEM_S and _have_problems(volumes[key] for key in gaps)
-        if not gaps or not wait or is_final or waited_s >= VERDICT_TIMEOUT_S:
-            return [
-                f"volume {project.name}/{key} is not protected as its file asks: {gap} "
-                f"(see `dray volume ls -p {project.name}`)"
-                for key, gap in gaps.items()
-            ]
-        await clock.sleep(POLL_INTERVAL_S)
-    return []
+        if not gaps or not wait or is_final:
+            break
+    return [
+        f"volume {project.name}/{key} is not protected as its file asks: {gap} "
+        f"(see `dray volume ls -p {project.name}`)"
+        for key, gap in gaps.items()
+    ]
 
 
 def _list_replicated_keys(project: ProjectSpec) -> list[str]:

@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import functools
 import socket
-import subprocess
 import tempfile
 import threading
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator, Mapping
@@ -27,6 +26,7 @@ from docker.transport.unixconn import UnixHTTPAdapter, UnixHTTPConnection, UnixH
 from docker.utils.config import load_general_config
 
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
+from dray.utils.programs import start_program, stop_program, wait_for_exit
 
 __all__ = ["Dialer", "EngineClient", "EngineSession", "dial_docker_command", "dial_unix_socket"]
 
@@ -67,7 +67,7 @@ def dial_docker_command() -> Iterator[socket.socket]:
     connection, command_end = socket.socketpair()
     with connection, tempfile.TemporaryFile() as stderr:
         with command_end:
-            process = subprocess.Popen(
+            process = start_program(
                 ("docker", "system", "dial-stdio"),
                 stdin=command_end.fileno(),
                 stdout=command_end.fileno(),
@@ -76,8 +76,7 @@ def dial_docker_command() -> Iterator[socket.socket]:
         try:
             yield connection
         except Unavailable as error:
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                process.wait(_COMMAND_EXIT_TIMEOUT_S)
+            wait_for_exit(process, _COMMAND_EXIT_TIMEOUT_S)
             if not process.returncode:
                 raise
             stderr.seek(0)
@@ -85,8 +84,7 @@ def dial_docker_command() -> Iterator[socket.socket]:
             reason = output or f"docker exited with status {process.returncode}"
             raise Unavailable(f"cannot connect to the Docker Engine: {reason}") from error
         finally:
-            process.kill()
-            process.wait()
+            stop_program(process)
 
 
 class EngineSession(APIClient):

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-import subprocess
 from typing import Final
 
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
 from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM, OPTIONAL_PACKAGES_BY_PROGRAM
+from dray.utils.programs import run_program
 
 __all__ = ["TOOL_SEARCH_PATH", "TOOL_TIMEOUT_S", "CommandFailed", "run_tool"]
 
 TOOL_SEARCH_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TOOL_TIMEOUT_S: Final = 30.0  # the largest table takes a second
 ERROR_OUTPUT_CHARS_MAX: Final = 500
+_ENVIRONMENT: Final = {"PATH": TOOL_SEARCH_PATH, "LC_ALL": "C"}
 _PACKAGES_BY_PROGRAM: Final = {**DEBIAN_PACKAGES_BY_PROGRAM, **OPTIONAL_PACKAGES_BY_PROGRAM}
 
 
@@ -36,27 +37,17 @@ def run_tool(*argv: str, text: str = "") -> str:
         CommandFailed: It exited with an error.
     """
     try:
-        result = subprocess.run(
-            argv,
-            input=text,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            check=False,
-            timeout=TOOL_TIMEOUT_S,
-            env={
-                "PATH": TOOL_SEARCH_PATH,
-                "LC_ALL": "C",
-            },
+        result = run_program(
+            argv, timeout_s=TOOL_TIMEOUT_S, stdin=text.encode(errors="replace"), env=_ENVIRONMENT
         )
     except FileNotFoundError as error:
         raise FailedPrecondition(
             f"the program {argv[0]} is not installed",
             hint=f"install the package {_PACKAGES_BY_PROGRAM.get(argv[0], argv[0])}",
         ) from error
-    except subprocess.TimeoutExpired as error:
+    except TimeoutError as error:
         raise DeadlineExceeded(f"{argv[0]} timed out after {TOOL_TIMEOUT_S:g} s") from error
-    if result.returncode:
-        output = " ".join((result.stderr or result.stdout).split())[:ERROR_OUTPUT_CHARS_MAX]
-        raise CommandFailed(f"{' '.join(argv)}: {output or f'exit status {result.returncode}'}")
-    return result.stdout
+    if result.status:
+        output = " ".join((result.errors or result.text).split())[:ERROR_OUTPUT_CHARS_MAX]
+        raise CommandFailed(f"{' '.join(argv)}: {output or f'exit status {result.status}'}")
+    return result.text

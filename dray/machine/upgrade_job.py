@@ -11,7 +11,6 @@ import fcntl
 import json
 import os
 import shutil
-import subprocess
 import sys
 import time
 from collections.abc import Sequence
@@ -25,6 +24,7 @@ from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
 from dray.convert.node_messages import from_bytes, to_bytes
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.utils.atomic_files import write_file
+from dray.utils.programs import run_program
 
 __all__ = ["INTERRUPTED_PROBLEM", "JOB_MODULE", "RELEASES_LOCK_NAME", "STAGING_NAME", "UpgradeJob"]
 
@@ -122,7 +122,7 @@ class UpgradeJob:
             write_file(self.run_directory / "started", b"%f" % time.monotonic(), is_lasting=False)
             write_file(self.directory / "report", to_bytes(UpgradeReport("", order, True)))
             self._launch(command)
-        except (OSError, subprocess.SubprocessError) as error:
+        except OSError as error:
             self.finish(order, f"cannot start the upgrade job: {error}")
             raise FailedPrecondition(f"cannot start the upgrade job: {error}") from error
 
@@ -190,13 +190,12 @@ class UpgradeJob:
         else:
             wrapper = ("sh", "-c", '"$@" &', "sh")
         with (self.directory / "log").open("wb") as log:
-            subprocess.run(
+            run_program(
                 (*wrapper, *command),
-                stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 cwd="/",
                 start_new_session=True,
-                timeout=START_TIMEOUT_S,
+                timeout_s=START_TIMEOUT_S,
                 check=True,
             )

@@ -10,10 +10,11 @@ from __future__ import annotations
 import contextlib
 import os
 import shutil
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
+
+from dray.utils.programs import run_program
 
 __all__ = ["BULK_NICENESS", "raise_daemon_priority", "wrap_as_helper"]
 
@@ -79,18 +80,11 @@ def _find_scope_wrapper(proc: Path) -> tuple[str, ...]:
     It is tried first, because systemd may refuse. The scheduler's sandbox cannot reach systemd.
     """
     tool = shutil.which("systemd-run")
-    with contextlib.suppress(OSError, subprocess.TimeoutExpired):
+    with contextlib.suppress(OSError):
         if tool is None or "/dray-node.service" not in (proc / "cgroup").read_text():
             return ()
         for options in (("--expand-environment=no",), ()):  # unknown before systemd 254
             wrapper = (tool, *_SCOPE_OPTIONS, *options, "--")
-            probe = subprocess.run(
-                (*wrapper, "true"),
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                timeout=SCOPE_PROBE_TIMEOUT_S,
-                check=False,
-            )
-            if probe.returncode == 0:
+            if run_program((*wrapper, "true"), timeout_s=SCOPE_PROBE_TIMEOUT_S).status == 0:
                 return wrapper
     return ()

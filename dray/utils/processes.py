@@ -13,10 +13,13 @@ from asyncio.subprocess import Process
 from collections.abc import Sequence
 from typing import Final, Self, Unpack
 
+from dray.utils.priority import wrap_as_helper
 from dray.utils.programs import DEVNULL, ERROR_BYTES_MAX, PIPE, Options, ProgramResult, Stream
 from dray.utils.timeouts import cleanup_timeout
 
 _READ_BYTES: Final = 65_536
+INTERRUPT_GRACE_S: Final = 1.0  # for an interrupted command to remove partial output
+ERROR_CHARS_MAX: Final = 500
 
 
 async def start_process(
@@ -149,3 +152,26 @@ async def _read_tail(stream: asyncio.StreamReader | None) -> bytes:
     while stream is not None and (chunk := await stream.read(_READ_BYTES)):
         tail = (tail + chunk)[-ERROR_BYTES_MAX:]
     return tail
+
+
+async def run_and_get_error(
+    argv: Sequence[str], timeout_s: float, stdin: bytes | None = None
+) -> str:
+    """Run a command as a helper of a daemon; return why it failed, or nothing on success."""
+    try:
+        result = await run_process(
+            await asyncio.to_thread(wrap_as_helper, argv),
+            timeout_s=timeout_s,
+            stdin=stdin,
+            stdout=DEVNULL,
+            interrupt_grace_s=INTERRUPT_GRACE_S,
+            start_new_session=True,
+        )
+    except TimeoutError:
+        return f"timed out after {timeout_s / 60:.0f} minutes"
+    except OSError as error:
+        return f"{error.filename or argv[0]}: {error.strerror}"
+    if not result.status:
+        return ""
+    lines = result.errors.splitlines() or [f"status {result.status}"]
+    return lines[-1].removeprefix("dray: ")[:ERROR_CHARS_MAX]

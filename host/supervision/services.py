@@ -20,6 +20,8 @@ from dray.host.layout import HostLayout
 from dray.host.supervision.control import send_control_request
 from dray.host.supervision.daemons import Daemon, list_daemons
 from dray.utils.atomic_files import write_file
+from dray.utils.processes import run_process
+from dray.utils.programs import STDOUT
 
 __all__ = [
     "CommandRunner",
@@ -74,20 +76,11 @@ CommandRunner = Callable[..., Awaitable[tuple[int, str]]]
 
 async def run_command(*command: str) -> tuple[int, str]:
     """Run a command with a timeout; return its exit status and output, errors included."""
-    process = await asyncio.create_subprocess_exec(
-        *command,
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
     try:
-        async with asyncio.timeout(COMMAND_TIMEOUT_S):
-            output, _ = await process.communicate()
+        result = await run_process(command, timeout_s=COMMAND_TIMEOUT_S, stderr=STDOUT)
     except TimeoutError:
-        process.kill()
-        await process.wait()
         return -1, f"timed out after {COMMAND_TIMEOUT_S:.0f} s"
-    return process.returncode or 0, output.decode(errors="replace").strip()
+    return result.status, result.text.strip()
 
 
 class SystemdServiceManager:

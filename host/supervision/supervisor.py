@@ -20,10 +20,11 @@ from typing import Final
 from dray.docker_api.listening import listen_on_unix_socket
 from dray.errors import FailedPrecondition
 from dray.host.core.units import is_process_stable
-from dray.host.processes import read_log_tail, rotate_oversized_log, start_process, stop_process
+from dray.host.processes import read_log_tail, rotate_oversized_log, start_logged_process
 from dray.host.supervision.daemons import Program
 from dray.host.supervision.idle_timeout import IdleTimeout
 from dray.retry import Backoff
+from dray.utils.processes import stop_process
 
 __all__ = ["ProcessSupervisor"]
 
@@ -284,7 +285,7 @@ class ProcessSupervisor:
             if descriptors:
                 command = (*command, "--listeners", ",".join(map(str, descriptors)))
             await asyncio.to_thread(self._make_log_directory)
-            process = await start_process(name, command, self._log_path(name), descriptors)
+            process = await start_logged_process(name, command, self._log_path(name), descriptors)
             started.set_result(process.pid)
         except FailedPrecondition as error:
             started.set_result(0)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
 import json
 import ssl
 from collections.abc import Awaitable, Callable
@@ -20,6 +19,8 @@ from dray.host.store.program import read_recorded_etcd_minor, record_etcd_minor
 from dray.host.store.settings import LOOPBACK
 from dray.host.supervision.services import ServiceManager
 from dray.host.upgrade.switch import StepFailed
+from dray.utils.http_client import HttpError, connect, send_request
+from dray.utils.polling import poll
 
 __all__ = ["LocalEtcd", "upgrade_etcd"]
 
@@ -27,6 +28,7 @@ CLUSTER_VERSION_TIMEOUT_S: Final = 60.0  # etcd's leader checks the members' ver
 START_TIMEOUT_S: Final = 120.0
 SPAWN_TIMEOUT_S: Final = 5.0  # `dray daemon` confirms a restart before the process exists
 REQUEST_TIMEOUT_S: Final = 2.0
+VERSION_TIMEOUT_S: Final = 6.0  # for the connection, the handshake and the response
 POLL_INTERVAL_S: Final = 0.5
 _RESPONSE_BYTES_MAX: Final = 65_536
 
@@ -60,23 +62,23 @@ class LocalEtcd:
     async def read_version(self, field: str) -> str:
         """Return its "etcdserver" or "etcdcluster" version; empty if it does not respond."""
         try:
-            return str((await asyncio.to_thread(self._get_versions))[field])
-        except (OSError, http.client.HTTPException, ValueError, LookupError, TypeError):
+            tls = await asyncio.to_thread(self._create_tls_context)
+            headers = [("Host", f"{LOOPBACK}:{STORE_PORT}")]
+            async with (
+                asyncio.timeout(VERSION_TIMEOUT_S),
+                connect((LOOPBACK, STORE_PORT), tls) as transport,
+            ):
+                response = await send_request(transport, "GET", "/version", headers)
+                return str(json.loads(await response.read(_RESPONSE_BYTES_MAX))[field])
+        except (OSError, HttpError, ValueError, LookupError, TypeError):
             return ""
 
-    def _get_versions(self) -> dict[str, object]:
+    def _create_tls_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname = False  # etcd's CA signs only members
         context.load_verify_locations(self._files.ca)
         context.load_cert_chain(self._files.cert, self._files.key)
-        connection = http.client.HTTPSConnection(
-            LOOPBACK, STORE_PORT, timeout=REQUEST_TIMEOUT_S, context=context
-        )
-        try:
-            connection.request("GET", "/version")
-            return dict(json.loads(connection.getresponse().read(_RESPONSE_BYTES_MAX)))
-        finally:
-            connection.close()
+        return context
 
 
 async def upgrade_etcd(
@@ -93,14 +95,12 @@ async def upgrade_etcd(
         return parse_release(await etcd.read_version("etcdcluster"))[:2] >= (major, minor - 1)
 
     async def wait_until(condition: Callable[[], Awaitable[bool]], timeout_s: float) -> bool:
-        started_s = clock.monotonic_s()
-        while not await condition():
-            waited_s = clock.monotonic_s() - started_s
-            has_crashed = waited_s > SPAWN_TIMEOUT_S and await services.describe_failure("etcd")
-            if has_crashed or waited_s > timeout_s:
-                return False
-            await clock.sleep(POLL_INTERVAL_S)
-        return True
+        async for waited_s in poll(clock, POLL_INTERVAL_S, timeout_s):
+            if await condition():
+                return True
+            if waited_s > SPAWN_TIMEOUT_S and await services.describe_failure("etcd"):
+                break
+        return False
 
     async def restart(minor: str) -> bool:
         await asyncio.to_thread(record_etcd_minor, layout, minor)

@@ -70,6 +70,7 @@ from dray.scheduler.store.interface import (
     Txn,
 )
 from dray.tls import Tls, TlsFiles, read_authority
+from dray.utils.polling import poll
 from dray.views import JoinToken, TokenKind
 
 __all__ = [
@@ -224,15 +225,14 @@ async def _announce_to_nodes(store: Store, record: MoveRecord, clock: Clock) -> 
         FailedPrecondition: No leader does. Nothing has changed.
     """
     await store.commit(Txn((), (Put(MIGRATION_TARGET_KEY, encode(record)),)))
-    started_s = clock.monotonic_s()
-    while (await store.get(MIGRATION_TARGET_KEY)).item is not None:
-        if clock.monotonic_s() - started_s > ANNOUNCE_TIMEOUT_S:
-            await store.commit(Txn((), (Delete(MIGRATION_TARGET_KEY),)))
-            raise FailedPrecondition(
-                "the nodes cannot be notified: no scheduler leads, or it is an older release",
-                hint="upgrade dray on all nodes, and see `dray status`",
-            )
-        await clock.sleep(STORE_POLL_INTERVAL_S)
+    async for _ in poll(clock, STORE_POLL_INTERVAL_S, ANNOUNCE_TIMEOUT_S):
+        if (await store.get(MIGRATION_TARGET_KEY)).item is None:
+            return
+    await store.commit(Txn((), (Delete(MIGRATION_TARGET_KEY),)))
+    raise FailedPrecondition(
+        "the nodes cannot be notified: no scheduler leads, or it is an older release",
+        hint="upgrade dray on all nodes, and see `dray status`",
+    )
 
 
 async def _roll_back(stores: MigrationStores) -> None:
@@ -264,15 +264,14 @@ async def close_old_store(store: Store, clock: Clock) -> None:
     outcome = await store.commit(Txn((compare,), writes))
     if not isinstance(outcome, Committed):
         raise FailedPrecondition("the cluster was changed at the same time", hint="run it again")
-    started_s = clock.monotonic_s()
-    while running := await _running_schedulers(store, outcome.revision):
-        if clock.monotonic_s() - started_s > SCHEDULER_EXIT_TIMEOUT_S:
-            await reopen_old_store(store)
-            raise FailedPrecondition(
-                f"the scheduler at {running[0]} does not stop: it is an older release",
-                hint="upgrade dray on all nodes first",
-            )
-        await clock.sleep(STORE_POLL_INTERVAL_S)
+    async for _ in poll(clock, STORE_POLL_INTERVAL_S, SCHEDULER_EXIT_TIMEOUT_S):
+        if not (running := await _running_schedulers(store, outcome.revision)):
+            return
+    await reopen_old_store(store)
+    raise FailedPrecondition(
+        f"the scheduler at {running[0]} does not stop: it is an older release",
+        hint="upgrade dray on all nodes first",
+    )
 
 
 async def _running_schedulers(store: Store, closed: StoreRevision) -> list[str]:

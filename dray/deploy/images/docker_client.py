@@ -9,8 +9,8 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import json
+import re
 import shutil
-import subprocess
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, TextIO
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 from dray.deploy.images.build_command import BuildCommand
 from dray.errors import DrayError, FailedPrecondition
 from dray.images import DOCKER_HUB
+from dray.utils.programs import PIPE, STDOUT, run_program
 
 if TYPE_CHECKING:
     from dray.machine.engine_client import EngineSession
@@ -171,21 +172,16 @@ def _run_docker_command(
     try:
         target = err.fileno()
     except (OSError, AttributeError):  # a stream in memory
-        target = subprocess.PIPE
-    result = subprocess.run(
-        command,
-        input=stdin,
-        text=True,
-        errors="replace",
-        stdout=target,
-        stderr=subprocess.STDOUT,
-        env=environment,
-        check=False,
+        target = PIPE
+    source = stdin.encode(errors="replace")
+    result = run_program(
+        command, timeout_s=None, stdin=source, stdout=target, stderr=STDOUT, env=environment
     )
-    err.write(result.stdout or "")
-    if result.returncode:
-        tail = f":\n{result.stdout[-_ERROR_CHARACTERS_MAX:].strip()}" if result.stdout else ""
-        raise FailedPrecondition(f"{action} failed with status {result.returncode}{tail}")
+    output = re.sub(r"\r\n?", "\n", result.text)  # progress lines end with CR
+    err.write(output)
+    if result.status:
+        tail = f":\n{output[-_ERROR_CHARACTERS_MAX:].strip()}" if output else ""
+        raise FailedPrecondition(f"{action} failed with status {result.status}{tail}")
 
 
 @contextlib.contextmanager

@@ -16,6 +16,7 @@ from dray.deploy.images.docker_client import LocalImage
 from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import Unavailable
 from dray.images import is_sent, names_registry, sent_reference
+from dray.utils.polling import poll
 
 if TYPE_CHECKING:
     from typing import TextIO
@@ -119,18 +120,12 @@ async def _wait_for_reachable_nodes(client: Client) -> list[Node]:
     from dray.model import NodeCondition
 
     reachable = (NodeCondition.READY, NodeCondition.ISOLATED)
-    clock = SystemClock()
-    started_s = clock.monotonic_s()
-    while True:
+    async for waited_s in poll(SystemClock(), POLL_INTERVAL_S, FIRST_NODE_TIMEOUT_S):
         reply = await client.list_nodes()
         nodes = [node for node in reply.nodes if node.condition in reachable]
         are_all_known = all(node.condition is not NodeCondition.UNKNOWN for node in reply.nodes)
-        waited_s = clock.monotonic_s() - started_s
-        if (nodes and are_all_known) or waited_s >= (
-            ALL_NODES_TIMEOUT_S if nodes else FIRST_NODE_TIMEOUT_S
-        ):
+        if nodes and (are_all_known or waited_s >= ALL_NODES_TIMEOUT_S):
             break
-        await clock.sleep(POLL_INTERVAL_S)
     if not nodes:
         raise Unavailable(
             "cannot send the built images: no node can be reached",

@@ -27,6 +27,7 @@ from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.state.environment import ApiEnvironment, StateProvider
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog, TrackedProblem
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.utils.backoff import Backoff
 from dray.views import AlertTarget, Problem
 
 __all__ = ["AlertDispatcher"]
@@ -136,8 +137,9 @@ class AlertDispatcher:
         except DrayError as error:
             log.warning("alert not sent", target=target.name, error=error.message)
             delivery.error, delivery.failures = error.message, delivery.failures + 1
-            limit_s = HEARTBEAT_INTERVAL_S if target.is_heartbeat else RETRY_INTERVAL_MAX_S
-            delay_s = min(RETRY_INTERVAL_MIN_S * 2 ** min(delivery.failures - 1, 10), limit_s)
+            delay_s = Backoff(RETRY_INTERVAL_MIN_S, RETRY_INTERVAL_MAX_S).step_s(delivery.failures)
+            if target.is_heartbeat:
+                delay_s = min(delay_s, HEARTBEAT_INTERVAL_S)
         else:
             if news:
                 log.info("alert sent", target=target.name, problems=len(news))

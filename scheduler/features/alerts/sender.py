@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import json
 import sys
 from dataclasses import asdict
@@ -11,6 +9,8 @@ from typing import Final
 
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.scheduler.features.alerts.core.messages import Message
+from dray.utils.processes import run_process
+from dray.utils.programs import DEVNULL
 
 __all__ = ["identify_service", "send_message"]
 
@@ -45,25 +45,16 @@ async def send_message(url: str, message: Message, service_name: str = "") -> No
 async def _run_worker(url: str, message: Message | None, service_name: str) -> tuple[str, str]:
     """Return the URL's kind and an error. The URL goes through a pipe: arguments are public."""
     request = {"url": url, "message": message and asdict(message), "service_name": service_name}
-    pipe = asyncio.subprocess.PIPE
+    stdin = json.dumps(request).encode()
     try:
-        worker = await asyncio.create_subprocess_exec(
-            *_WORKER_COMMAND, stdin=pipe, stdout=pipe, stderr=asyncio.subprocess.DEVNULL
+        result = await run_process(
+            _WORKER_COMMAND, timeout_s=SEND_TIMEOUT_S, stdin=stdin, stderr=DEVNULL
         )
-    except OSError as error:
-        raise FailedPrecondition(f"cannot start the sender: {error.strerror}") from error
-    try:
-        async with asyncio.timeout(SEND_TIMEOUT_S):
-            output, _ = await worker.communicate(json.dumps(request).encode())
-        response = json.loads(output)
+        response = json.loads(result.output)
     except TimeoutError:
         raise FailedPrecondition(f"no response within {SEND_TIMEOUT_S:g} s") from None
+    except OSError as error:
+        raise FailedPrecondition(f"cannot start the sender: {error.strerror}") from error
     except ValueError:
-        raise FailedPrecondition(
-            f"the sender has crashed with status {worker.returncode}"
-        ) from None
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            worker.kill()
-        await worker.wait()
+        raise FailedPrecondition(f"the sender has crashed with status {result.status}") from None
     return response["service_name"], response["error"][:ERROR_CHARS_MAX]

@@ -12,8 +12,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeAlias
 
-import h11
-
 from dray.clock import Clock
 from dray.cluster.node_messages import OpenRelay
 from dray.errors import DrayError
@@ -22,6 +20,7 @@ from dray.scheduler.features.autoscaling.prometheus import ServingTaskLookup, qu
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.metric_values import MetricValue, parse_queue_output
 from dray.scheduler.state.core.interfaces import RelayBroker
+from dray.utils.http_client import HttpError
 from dray.views import ExecOutput, ExecStart, TaskTarget
 
 __all__ = ["MEASURE_INTERVAL_S", "ExternalMetrics"]
@@ -139,7 +138,7 @@ class ExternalMetrics:
                 )
             except DrayError as error:
                 measurement.last_value = MetricValue(problem=str(error))
-            except (OSError, ValueError, h11.ProtocolError) as error:
+            except (OSError, ValueError, HttpError) as error:
                 measurement.last_value = MetricValue(problem=f"it cannot be measured: {error}")
             finally:
                 measurement.is_in_progress = False

@@ -5,7 +5,6 @@ A service is reached through a relay into one of its containers, so it needs no 
 
 from __future__ import annotations
 
-import asyncio
 import ssl
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing
@@ -19,7 +18,7 @@ from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.host_allowlist import is_host_allowed
 from dray.scheduler.planning.scaling.metric_values import MetricValue, parse_prometheus_response
 from dray.scheduler.state.core.interfaces import RelayBroker
-from dray.utils.http_client import Transport, send_request
+from dray.utils.http_client import Transport, connect, send_request
 from dray.views import PortTarget, TaskTarget
 
 __all__ = ["ServingTaskLookup", "query_prometheus"]
@@ -52,7 +51,7 @@ async def query_prometheus(
         DrayError: The container cannot be reached.
         OSError: The host cannot be reached.
         ValueError: The address is malformed.
-        h11.ProtocolError: The server does not speak HTTP.
+        HttpError: The server does not speak HTTP.
     """
     url = urlsplit(target.url)
     host, is_secure = url.hostname or "", url.scheme == "https"
@@ -65,7 +64,9 @@ async def query_prometheus(
                 problem=f"{host!r} is not a service of the project, and the setting "
                 "prometheus_hosts does not name it"
             )
-        return await _query_host(url, host, port, target.query)
+        tls = _default_tls_context() if is_secure else None
+        async with connect((host, port), tls) as transport:
+            return await _send_query(url, target.query, transport)
     if task is None:
         return MetricValue(problem=f"no replica of {host} is ready")
     if is_secure:
@@ -91,15 +92,6 @@ async def _as_bytes(output: AsyncIterator[object]) -> AsyncGenerator[bytes, None
 def _default_tls_context() -> ssl.SSLContext:
     """Return a TLS context with the system's CAs; cached, since loading them takes about 20 ms."""
     return ssl.create_default_context()
-
-
-async def _query_host(url: SplitResult, host: str, port: int, query: str) -> MetricValue:
-    tls_context = _default_tls_context() if url.scheme == "https" else None
-    reader, writer = await asyncio.open_connection(host, port, ssl=tls_context)
-    try:
-        return await _send_query(url, query, Transport.from_streams(reader, writer))
-    finally:
-        writer.close()
 
 
 async def _send_query(url: SplitResult, query: str, transport: Transport) -> MetricValue:

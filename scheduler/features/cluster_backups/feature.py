@@ -24,10 +24,10 @@ from dray.scheduler.features.cluster_backups.core import (
     is_backup_due,
     manager_stagger_index,
 )
-from dray.scheduler.programs import run_and_get_error
 from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import StoreCache
 from dray.scheduler.store.registration import update_scheduler_record
+from dray.utils.processes import run_and_get_error
 
 __all__ = ["BackupConfig", "DailyBackups", "backup_command", "run_backup"]
 

@@ -27,6 +27,7 @@ from dray.scheduler.state.core.lookup import find_project, find_service
 from dray.scheduler.state.environment import ApiEnvironment, StateProvider
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.utils.backoff import Backoff
 from dray.views import (
     LogLine,
     LogLines,
@@ -46,8 +47,7 @@ RESUME_POSITIONS_MAX: Final = 65_536  # resume positions in one query, one per a
 ARCHIVE_WIRE_MINOR: Final = 10  # first `wire_minor` of nodes that archive and filter logs
 _ARCHIVE_LOOKUPS_MAX: Final = 64  # nodes without tasks that one query waits for at once
 _LISTED_NODES_MAX: Final = 5
-_RETRY_INITIAL_S: Final = 0.25  # before a failed node is retried; doubles
-_RETRY_MAX_S: Final = 2.0
+_RETRY_BACKOFF: Final = Backoff(first_s=0.25, max_s=2.0)  # before a failed node is retried
 _READ_AHEAD_MESSAGES: Final = 4  # of one node, 64 KiB each: read ahead of the merge
 _BATCH_BYTES_MAX: Final = 262_144  # of one reply, well below a message
 _END_OF_STREAM: Final = None
@@ -256,11 +256,11 @@ class LogMerger:
         clock = self._environment.clock
         started_unix_s = clock.unix_s()
         positions = LogPositions(query.read_to)
-        node_query, pause_s, is_disconnected, has_begun = query, _RETRY_INITIAL_S, False, False
+        node_query, pause_s, is_disconnected, has_begun = query, 0.0, False, False
         while True:
             try:
                 async with self._open_relay(node_id, node_query) as relay:
-                    pause_s, is_disconnected = _RETRY_INITIAL_S, False
+                    pause_s, is_disconnected = 0.0, False
                     async for message in relay.output():
                         if isinstance(message, LogLines):
                             positions.note(message.lines)
@@ -280,8 +280,8 @@ class LogMerger:
                     await shared.put(self._delayed_lines_notice(node_id, error))
             if has_begun or query.tail == 0:  # else the last lines are still to come
                 node_query = positions.rest_of(query, started_unix_s)
+            pause_s = _RETRY_BACKOFF.step_after_s(pause_s)
             await clock.sleep(pause_s)
-            pause_s = min(2 * pause_s, _RETRY_MAX_S)
 
     async def _read_node(
         self,

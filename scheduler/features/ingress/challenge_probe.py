@@ -7,11 +7,10 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final
 
-import h11
-
 from dray.clock import Clock
 from dray.errors import Unavailable
-from dray.utils.http_client import Transport, send_request
+from dray.utils.http_client import HttpError, connect, send_request
+from dray.utils.polling import poll
 
 __all__ = ["CHALLENGE_PATH", "find_unready_proxies", "wait_for_proxies"]
 
@@ -35,19 +34,15 @@ async def wait_for_proxies(
     Raises:
         Unavailable: No node runs a proxy.
     """
-    began_at_s = clock.monotonic_s()
-    while True:
+    async for waited_s in poll(clock, PROXY_POLL_INTERVAL_S, FIRST_PROXY_TIMEOUT_S):
         proxies = get_addresses()
         unready = await find_unready_proxies(proxies, host, thumbprint)
-        waited_s = clock.monotonic_s() - began_at_s
         if not proxies and waited_s >= ALL_PROXIES_TIMEOUT_S:
             raise Unavailable(
                 "no node runs an ingress proxy", hint="see `dray explain dray-ingress/caddy`"
             )
-        timeout_s = ALL_PROXIES_TIMEOUT_S if len(unready) < len(proxies) else FIRST_PROXY_TIMEOUT_S
-        if (proxies and not unready) or waited_s >= timeout_s:
+        if len(unready) < len(proxies) and (not unready or waited_s >= ALL_PROXIES_TIMEOUT_S):
             return
-        await clock.sleep(PROXY_POLL_INTERVAL_S)
 
 
 async def find_unready_proxies(addresses: Sequence[str], host: str, thumbprint: str) -> list[str]:
@@ -62,14 +57,9 @@ async def find_unready_proxies(addresses: Sequence[str], host: str, thumbprint: 
 
 async def _fetch_challenge_response(address: str, host: str) -> bytes:
     """Return the body of a proxy's response; empty on error or timeout."""
-    with contextlib.suppress(OSError, TimeoutError, h11.ProtocolError):
-        async with asyncio.timeout(_PROBE_TIMEOUT_S):
-            reader, writer = await asyncio.open_connection(address, HTTP_PORT)
-            try:
-                transport = Transport.from_streams(reader, writer)
-                path = f"{CHALLENGE_PATH}{_PROBE_CHALLENGE_NAME}"
-                response = await send_request(transport, "GET", path, [("Host", host)])
-                return await response.read(_RESPONSE_BYTES_MAX)
-            finally:
-                writer.close()
+    with contextlib.suppress(OSError, TimeoutError, HttpError):
+        async with asyncio.timeout(_PROBE_TIMEOUT_S), connect((address, HTTP_PORT)) as transport:
+            path = f"{CHALLENGE_PATH}{_PROBE_CHALLENGE_NAME}"
+            response = await send_request(transport, "GET", path, [("Host", host)])
+            return await response.read(_RESPONSE_BYTES_MAX)
     return b""

@@ -13,7 +13,7 @@ from typing import Final
 
 from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition
-from dray.scheduler.programs import run_and_get_error
+from dray.utils.processes import run_and_get_error
 
 __all__ = ["DnsRecords"]
 

@@ -21,6 +21,7 @@ from dray.scheduler.features.ingress.acme_session import AcmeResponse, AcmeSessi
 from dray.scheduler.features.ingress.core.errors import CaError, OrderFailed
 from dray.scheduler.features.ingress.dns_records import DnsRecords
 from dray.scheduler.features.ingress.pem import build_csr, parse_issued_chain
+from dray.utils.backoff import Backoff
 
 __all__ = [
     "authorize_order",
@@ -31,8 +32,7 @@ __all__ = [
 ]
 
 ORDER_TIMEOUT_S: Final = 90.0  # of waiting for an order's validation, and again for its issuance
-POLL_INTERVAL_INITIAL_S: Final = 0.25  # doubles; the CA's Retry-After overrides it
-POLL_INTERVAL_MAX_S: Final = 4.0
+POLL_BACKOFF: Final = Backoff(first_s=0.25, max_s=4.0)  # the CA's Retry-After overrides it
 _T = TypeVar("_T")
 
 
@@ -73,7 +73,7 @@ class _Poller(Generic[_T]):
                 retry_after_s=self._retry_after_s,
             )
         await self._session.clock.sleep(delay_s)
-        self._interval_s = min(2 * self._interval_s or POLL_INTERVAL_INITIAL_S, POLL_INTERVAL_MAX_S)
+        self._interval_s = POLL_BACKOFF.step_after_s(self._interval_s)
         response = await self._session.post(self._url, None, self._parse)
         self._retry_after_s = response.retry_after_s
         return response.body

@@ -14,11 +14,11 @@ from dray.errors import DrayError
 from dray.model import EventKind, EventLevel
 from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.planning.rebalance.node_autoscaling import NodeRecommendation, NodeRecommender
-from dray.scheduler.programs import run_and_get_error
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.interface import Compare, Store
 from dray.scheduler.store.mirror import StoreCache
+from dray.utils.processes import run_and_get_error
 
 __all__ = ["OnScaleHook"]
 

@@ -14,7 +14,6 @@ import shlex
 import shutil
 import signal
 import socket
-import subprocess
 import tempfile
 import threading
 from collections.abc import Iterator, Mapping, Sequence
@@ -28,6 +27,7 @@ from dray.scheduler.features.sync.core.remote import Remote, Transport, parse_re
 from dray.scheduler.features.sync.core.rights import check_addresses
 from dray.scheduler.features.sync.core.tree import CommitFiles, select_files, split_blobs
 from dray.utils.priority import wrap_as_helper
+from dray.utils.programs import start_program, wait_for_exit
 from dray.views import SyncCredentials, SyncSpec
 
 __all__ = ["GitLimits", "Repository", "check_programs", "open_repository"]
@@ -213,7 +213,7 @@ class Repository:
     def _run_process_group(
         self, argv: Sequence[str], source: IO[bytes], output: IO[bytes], errors: IO[bytes]
     ) -> int:
-        with subprocess.Popen(
+        with start_program(
             wrap_as_helper(argv),
             stdin=source,
             stdout=output,
@@ -223,8 +223,8 @@ class Repository:
             start_new_session=True,
         ) as process:
             while not self._cancelled.is_set():
-                with contextlib.suppress(subprocess.TimeoutExpired):
-                    return process.wait(_CANCEL_POLL_INTERVAL_S)
+                if wait_for_exit(process, _CANCEL_POLL_INTERVAL_S):
+                    return process.returncode
             os.killpg(process.pid, signal.SIGKILL)
         raise Unavailable("the sync was stopped")
 

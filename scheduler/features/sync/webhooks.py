@@ -7,13 +7,9 @@ cannot choose what is deployed.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import hmac
-from collections.abc import AsyncIterator
 from http import HTTPStatus
 from typing import Final
-
-import h11
 
 from dray.addresses import HostPort
 from dray.errors import DrayError, Unavailable
@@ -21,12 +17,13 @@ from dray.scheduler.features.sync.core.changes import request_run
 from dray.scheduler.features.sync.storage import read_credentials, update_sync
 from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core.records import SyncRecord
+from dray.utils.http_client import Transport
+from dray.utils.http_server import Request, Response, serve_request
 
 __all__ = ["WebhookServer"]
 
 _PATH_PREFIX: Final = b"/sync/"
 _BODY_BYTES_MAX: Final = 26_214_400  # hashed as it arrives, never kept
-_READ_BYTES: Final = 65_536
 _CONNECTIONS_MAX: Final = 64
 _REQUEST_TIMEOUT_S: Final = 10.0
 _WRITE_INTERVAL_S: Final = 1.0  # a flood of webhooks costs one write per sync in this time
@@ -83,32 +80,21 @@ class WebhookServer:
         if len(self._connections) >= _CONNECTIONS_MAX:
             writer.close()
             return
-        task = asyncio.create_task(self._respond(reader, writer), name="webhook")
+        transport = Transport.from_streams(reader, writer)
+        serving = serve_request(transport, self._respond, timeout_s=_REQUEST_TIMEOUT_S)
+        task = asyncio.create_task(serving, name="webhook")
         self._connections.add(task)
         task.add_done_callback(self._connections.discard)
         task.add_done_callback(lambda _: writer.close())
 
-    async def _respond(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        connection = h11.Connection(h11.SERVER)
+    async def _respond(self, request: Request) -> Response:
         try:
-            async with asyncio.timeout(_REQUEST_TIMEOUT_S):
-                status = await self._handle_request(connection, reader)
-        except h11.RemoteProtocolError as error:
-            status = HTTPStatus(error.error_status_hint)
+            return Response(await self._handle_request(request))
         except DrayError:
-            status = HTTPStatus.SERVICE_UNAVAILABLE
-        except OSError:  # includes the timeout
-            return
-        headers = [("Content-Length", "0"), ("Connection", "close")]
-        response = h11.Response(status_code=status, reason=status.phrase, headers=headers)
-        with contextlib.suppress(h11.LocalProtocolError):  # the client has closed the connection
-            writer.write(connection.send(response))
+            return Response(HTTPStatus.SERVICE_UNAVAILABLE)
 
-    async def _handle_request(
-        self, connection: h11.Connection, reader: asyncio.StreamReader
-    ) -> HTTPStatus:
-        request = await _read_event(connection, reader)
-        if not isinstance(request, h11.Request) or not request.target.startswith(_PATH_PREFIX):
+    async def _handle_request(self, request: Request) -> HTTPStatus:
+        if not request.target.startswith(_PATH_PREFIX):
             return HTTPStatus.NOT_FOUND
         if request.method != b"POST":
             return HTTPStatus.METHOD_NOT_ALLOWED
@@ -117,7 +103,7 @@ class WebhookServer:
         sync = environment.mirror.snapshot.syncs.get(project)
         secret = read_credentials(environment.sealer, sync).webhook_secret.encode() if sync else b""
         signature = hmac.new(secret, digestmod="sha256")
-        async for chunk in _read_body(connection, reader):
+        async for chunk in request.chunks(_BODY_BYTES_MAX):
             signature.update(chunk)
         expected = {
             b"x-hub-signature-256": f"sha256={signature.hexdigest()}".encode(),
@@ -134,21 +120,3 @@ class WebhookServer:
             self._triggered[project] = sync
             self._has_triggers.set()
         return HTTPStatus.ACCEPTED
-
-
-async def _read_event(connection: h11.Connection, reader: asyncio.StreamReader) -> object:
-    while (event := connection.next_event()) is h11.NEED_DATA:
-        connection.receive_data(await reader.read(_READ_BYTES))
-    return event
-
-
-async def _read_body(
-    connection: h11.Connection, reader: asyncio.StreamReader
-) -> AsyncIterator[bytes]:
-    size_bytes = 0
-    while isinstance(event := await _read_event(connection, reader), h11.Data):
-        size_bytes += len(event.data)
-        if size_bytes > _BODY_BYTES_MAX:
-            raise h11.RemoteProtocolError("too large", HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
-        yield event.data
-        await asyncio.sleep(0)  # thousands of tiny chunks must not hold the event loop

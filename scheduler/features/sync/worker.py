@@ -34,6 +34,7 @@ from dray.scheduler.features.sync.handlers import SyncHandlers
 from dray.scheduler.features.sync.storage import read_credentials, update_sync
 from dray.scheduler.store.core.records import SyncDeployment, SyncRecord
 from dray.scheduler.store.interface import Compare
+from dray.utils.backoff import Backoff
 
 __all__ = ["SyncContext", "SyncWorker"]
 
@@ -96,7 +97,7 @@ class SyncWorker:
                 await self._poll(sync)
                 backoff_s = 0.0
             except Exception as error:  # noqa: BLE001 - even a bug must not stop the other syncs
-                backoff_s = min(2 * backoff_s or _RETRY_INTERVAL_S, _POLL_BACKOFF_S_MAX)
+                backoff_s = Backoff(_RETRY_INTERVAL_S, _POLL_BACKOFF_S_MAX).step_after_s(backoff_s)
                 with contextlib.suppress(DrayError):  # the next run stores it
                     await self._finish(sync, sync.head_commit, self._describe_error(error))
             delay_s = backoff_s or sync.spec.interval_s
@@ -125,8 +126,8 @@ class SyncWorker:
             except MigrationRunning:
                 refused = _RefusedCommit(head, "", 0.0, clock.monotonic_s() + _RETRY_INTERVAL_S)
             except DrayError as error:
-                backoff_s = max(2 * refused.backoff_s if refused else 0.0, _RETRY_INTERVAL_S)
-                backoff_s = min(backoff_s, _COMMIT_BACKOFF_S_MAX)
+                backoff = Backoff(_RETRY_INTERVAL_S, _COMMIT_BACKOFF_S_MAX)
+                backoff_s = backoff.step_after_s(refused.backoff_s if refused else 0.0)
                 problem = limit_text(f"commit {head[:8]}: {error}")
                 refused = _RefusedCommit(head, problem, backoff_s, clock.monotonic_s() + backoff_s)
         self._refused = refused

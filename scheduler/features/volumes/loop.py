@@ -43,6 +43,7 @@ from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import ServiceImage, VolumeGroup, list_group_images
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.operation_records import VolumeOperation
+from dray.utils.backoff import Backoff
 
 __all__ = ["ReplicationLoop"]
 
@@ -50,8 +51,8 @@ POLL_INTERVAL_S: Final = 0.5
 IDLE_POLL_INTERVAL_S: Final = 2.0  # while the cluster has no replicated volume
 RECONNECT_GRACE_S: Final = 5.0  # of a term: until then, a silent witness or holder is not replaced
 RETRY_INTERVAL_S: Final = 5.0
-RETRY_AFTER_STOP_MIN_S: Final = 60.0  # of an operation that failed after it had stopped services
-RETRY_AFTER_STOP_MAX_S: Final = 3_600.0
+# Of an operation that failed after it had stopped services.
+BACKOFF_AFTER_STOP: Final = Backoff(first_s=60.0, max_s=3_600.0)
 REFUSALS_UNTIL_REPLACED: Final = 4
 IMAGE_CHECK_INTERVAL_S: Final = 900.0  # a user may have pruned the holder's images
 IMAGE_RETRY_INTERVAL_MAX_S: Final = 300.0
@@ -270,7 +271,7 @@ class ReplicationLoop:
     ) -> None:
         failure = await self._term.images.pull(node_id, images)
         failures = health.image_checks.get(node_id, ImageCheck()).failures + 1 if failure else 0
-        delay_s = min(RETRY_INTERVAL_S * 2 ** min(failures, 10), IMAGE_RETRY_INTERVAL_MAX_S)
+        delay_s = Backoff(RETRY_INTERVAL_S, IMAGE_RETRY_INTERVAL_MAX_S).step_s(failures + 1)
         due_at_s = self._clock.monotonic_s() + (delay_s if failure else IMAGE_CHECK_INTERVAL_S)
         health.image_checks[node_id] = ImageCheck(images, failure, failures, due_at_s)
 
@@ -341,8 +342,8 @@ class ReplicationLoop:
             target = choose_destination(self._term.view(), group, node_id, health.synced)
             ended = await self._operate(group, VolumeOperation(kind=Kind.MOVE, node_id=target))
             if ended.error and (ended.has_held or ended.is_cancelled):
-                delay_s = max(RETRY_AFTER_STOP_MIN_S, 2 * health.delay_after_stop_s)
-                delay_s = health.delay_after_stop_s = min(delay_s, RETRY_AFTER_STOP_MAX_S)
+                delay_s = BACKOFF_AFTER_STOP.step_after_s(health.delay_after_stop_s)
+                health.delay_after_stop_s = delay_s
             raise_if_failed(ended)
         except (Postponed, VolumeBusy):
             health.operation_problem = ""

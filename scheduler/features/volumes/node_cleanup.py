@@ -16,6 +16,7 @@ from dray.scheduler.features.volumes.term import Term
 from dray.scheduler.planning.replication.groups import lineage_of
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.utils.backoff import Backoff
 
 __all__ = ["NodeCleanup"]
 
@@ -60,7 +61,7 @@ class NodeCleanup:
         """Clean up one node; a volume that fails does not stop the others."""
         term, state = self._term, self._nodes[node_id]
         state.seen, state.failures = self._describe(term.view(), node_id), state.failures + 1
-        delay_s = min(RETRY_INTERVAL_MIN_S * 1.5 ** min(state.failures - 1, 20), POLL_INTERVAL_S)
+        delay_s = Backoff(RETRY_INTERVAL_MIN_S, POLL_INTERVAL_S, 1.5).step_s(state.failures)
         state.due_at_s = term.clock.monotonic_s() + delay_s
         report = await term.execute(node_id, ReplicaCommand(ReplicaAction.INSPECT))
         is_done = True

@@ -21,10 +21,11 @@ from dray.scheduler.features.volumes.core.snapshots import (
 from dray.scheduler.features.volumes.term import Term
 from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.utils.backoff import Backoff
 
 __all__ = ["find_due_time", "run_round"]
 
-RETRY_INTERVAL_MIN_S: Final = 2.0
+RETRY_BACKOFF: Final = Backoff(first_s=2.0, max_s=2_048.0)
 RETRY_INTERVAL_MAX_S: Final = 300.0
 SHUTDOWN_INTERVAL_S: Final = 1.0
 SHUTDOWN_FAILURES_MAX: Final = 3  # fewer than it takes to replace a holder
@@ -69,7 +70,7 @@ async def run_round(
         state.is_synced, state.error = False, str(error)
         state.failures += 1
         state.holder_failures += holder is not None and holder.has_refused
-        delay_s = RETRY_INTERVAL_MIN_S * 2 ** min(state.failures - 1, 10)
+        delay_s = RETRY_BACKOFF.step_s(state.failures)
         limit_s = RETRY_INTERVAL_MAX_S if state.holder_failures else group.interval_s
         state.due_at_s = term.clock.monotonic_s() + min(delay_s, limit_s)
         raise

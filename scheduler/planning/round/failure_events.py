@@ -30,19 +30,18 @@ from dray.scheduler.planning.scaling.events import scaling_events
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
+from dray.utils.backoff import Backoff
 from dray.utils.sharded_map import changed_keys
 from dray.views import RolloutState
 
 __all__ = [
-    "REPEAT_BACKOFF_INITIAL_S",
-    "REPEAT_BACKOFF_MAX_S",
     "TaskFailureEvents",
     "verdict_events",
 ]
 
 NEWS_AGE_MAX_S: Final = 60.0  # an earlier leader has reported a restart that is older
-REPEAT_BACKOFF_INITIAL_S: Final = 30.0  # before the same problem of a service is reported again
-REPEAT_BACKOFF_MAX_S: Final = 3_600.0
+# Before the same problem of a service is reported again.
+REPEAT_BACKOFF: Final = Backoff(first_s=30.0, max_s=3_600.0)
 TRACKED_FAILURES_MAX: Final = 10_000  # the oldest are dropped
 _NO_REPORTS: Mapping[TaskId, AttemptReport] = {}
 
@@ -123,10 +122,10 @@ class TaskFailureEvents:
     def _claim_report_if_due(self, service: ServiceKey, kind: _TaskProblem, now_s: float) -> bool:
         """Return whether a problem should be reported now, and if so record that it was."""
         last = self._last_report_by_problem.pop((service, kind), None)
-        if last is None or now_s >= last.at_s + 2 * REPEAT_BACKOFF_MAX_S:
-            fresh = _LastReport(now_s, REPEAT_BACKOFF_INITIAL_S)
+        if last is None or now_s >= last.at_s + 2 * REPEAT_BACKOFF.max_s:
+            fresh = _LastReport(now_s, REPEAT_BACKOFF.first_s)
         elif now_s >= last.at_s + last.backoff_s:
-            fresh = _LastReport(now_s, min(2 * last.backoff_s, REPEAT_BACKOFF_MAX_S))
+            fresh = _LastReport(now_s, REPEAT_BACKOFF.step_after_s(last.backoff_s))
         else:
             self._last_report_by_problem[service, kind] = last
             return False

@@ -6,13 +6,13 @@ etcd itself rejects changes that would lose the quorum.
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from dray.addresses import HostPort
+from dray.clock import SystemClock
 from dray.daemon.log import get_logger
 from dray.errors import (
     AlreadyExists,
@@ -27,6 +27,7 @@ from dray.scheduler.store.etcd.calls import CallEffect, EtcdEndpointPool, EtcdMe
 from dray.scheduler.store.etcd.errors import UNHEALTHY_CLUSTER_MESSAGE
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
+from dray.utils.polling import poll
 
 __all__ = ["EtcdMember", "EtcdMembershipClient", "format_initial_cluster", "list_members"]
 
@@ -313,17 +314,14 @@ async def _retry_on_transient_error(
     Raises:
         DeadlineExceeded: The error persisted for `wait_s`.
     """
-    clock = asyncio.get_running_loop().time
-    deadline_s = clock() + wait_s
-    while True:
+    async for _ in poll(SystemClock(), RETRY_INTERVAL_S, wait_s):
         try:
             return await attempt()
         except (FailedPrecondition, NotFound) as error:
             if not any(message in error.message for message in messages):
                 raise
-            if clock() >= deadline_s:
-                raise DeadlineExceeded(error.message) from error
-        await asyncio.sleep(RETRY_INTERVAL_S)
+            last_error = error
+    raise DeadlineExceeded(last_error.message) from last_error
 
 
 def _members_down_error(error: Unavailable, refused: str) -> DrayError:

@@ -15,6 +15,7 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.errors import DrayError, PermissionDenied
 from dray.scheduler.store.etcd.store import EtcdStore
+from dray.utils.backoff import Backoff
 
 __all__ = ["run_space_recovery"]
 
@@ -49,7 +50,7 @@ async def run_space_recovery(
     while True:
         if is_responsible() and await _is_known_to_be_full(store):
             has_recurred = clock.monotonic_s() < recurs_before_s
-            pause_s = min(2 * pause_s, PAUSE_MAX_S) if has_recurred else PAUSE_MIN_S
+            pause_s = Backoff(PAUSE_MIN_S, PAUSE_MAX_S).step_after_s(pause_s if has_recurred else 0)
             await _reclaim_and_log(store, log)
             recurs_before_s = clock.monotonic_s() + pause_s + PAUSE_MAX_S
             await clock.sleep(pause_s)

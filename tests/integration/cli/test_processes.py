@@ -3,7 +3,7 @@
 import asyncio
 import signal
 
-from dray.host.processes import stop_process
+from dray.utils.processes import stop_process
 
 
 async def test_a_cancelled_task_kills_a_process_that_ignores_sigterm() -> None:

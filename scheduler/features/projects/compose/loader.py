@@ -7,13 +7,10 @@ that renews the leader's lease.
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 import pickle
-import signal
 import struct
 import sys
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 from weakref import WeakValueDictionary
@@ -22,6 +19,7 @@ from dray.convert import error_from_proto
 from dray.errors import InternalError, ResourceExhausted, Unavailable
 from dray.model import ProjectSpec
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
+from dray.utils.processes import Worker
 
 __all__ = ["FRAME_HEADER", "LOAD_TIMEOUT_S", "BundleLoader", "WorkerFailure", "build_limit_error"]
 
@@ -81,7 +79,7 @@ class BundleLoader:
         lock = self._locks_by_caller.setdefault(caller, asyncio.Lock())
         callers.append(caller)
         try:
-            async with lock, self._workers, _start_worker() as worker:
+            async with lock, self._workers, await _start_worker() as worker:
                 async with asyncio.timeout(LOAD_TIMEOUT_S):
                     name = await _exchange(worker, bundle)
                     assert isinstance(name, str)
@@ -95,28 +93,17 @@ class BundleLoader:
             callers.remove(caller)
 
 
-@contextlib.asynccontextmanager
-async def _start_worker() -> AsyncIterator[asyncio.subprocess.Process]:
-    pipe = asyncio.subprocess.PIPE
-    try:
-        worker = await asyncio.create_subprocess_exec(
-            *_WORKER_COMMAND, stdin=pipe, stdout=pipe, start_new_session=True
+async def _start_worker() -> Worker:
+    try:  # its group includes sops, if that runs
+        return await Worker.start(
+            _WORKER_COMMAND, stderr=None, kills_group=True, start_new_session=True
         )
     except OSError as error:
         raise Unavailable(f"cannot start the Compose loader: {error.strerror}") from error
-    try:
-        yield worker
-    finally:
-        if worker.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(worker.pid, signal.SIGKILL)  # with sops, if that runs
-        await worker.communicate()
 
 
-async def _exchange(worker: asyncio.subprocess.Process, message: object) -> object:
+async def _exchange(worker: Worker, message: object) -> object:
     """Send a message to a worker; return its response, or raise its error."""
-    assert worker.stdin is not None
-    assert worker.stdout is not None
     try:
         worker.stdin.write(await asyncio.to_thread(pickle.dumps, message))
         await worker.stdin.drain()
@@ -125,8 +112,9 @@ async def _exchange(worker: asyncio.subprocess.Process, message: object) -> obje
             raise build_limit_error(f"{_MESSAGE_BYTES_MAX // 2**20} MiB when loaded")
         data = await worker.stdout.readexactly(size_bytes)
     except (ConnectionError, asyncio.IncompleteReadError):
+        status = await worker.process.wait()
         raise InternalError(
-            f"the Compose loader exited with status {await worker.wait()}; nothing was changed",
+            f"the Compose loader exited with status {status}; nothing was changed",
             hint="the manager may be out of memory; see the scheduler's log",
         ) from None
     response = await asyncio.to_thread(pickle.loads, data)

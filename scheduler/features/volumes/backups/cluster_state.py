@@ -19,8 +19,8 @@ from dray.scheduler.features.cluster_backups.feature import BACKUP_TIMEOUT_S
 from dray.scheduler.features.volumes.backups.activity import OnProgress
 from dray.scheduler.features.volumes.backups.core.catalog import tag_cluster_backup
 from dray.scheduler.features.volumes.backups.operations import BackupOperations
-from dray.scheduler.programs import run_and_get_error
 from dray.scheduler.store.core.backup_records import BackupTargetRecord
+from dray.utils.processes import run_and_get_error
 from dray.views import SavedBackup, TransferProgress
 
 __all__ = ["ClusterStateBackups"]

@@ -10,6 +10,7 @@ from dray.cluster.certificates import is_acme_issuer
 from dray.cluster.ingress import is_staging
 from dray.scheduler.state.core.ingress.routes import LOCAL_ISSUER, RequiredCertificate
 from dray.scheduler.store.core.records import IngressKey
+from dray.utils.backoff import Backoff
 
 __all__ = [
     "LOCAL_CERTIFICATE_VALIDITY_S",
@@ -25,9 +26,7 @@ RENEW_AT_VALIDITY_FRACTION: Final = 2 / 3  # of a certificate's validity
 SUGGESTED_VALIDITY_FRACTION_MAX: Final = 0.8  # a later renewal would leave no time for retries
 TRANSIENT_RETRY_S: Final = 5.0  # after a transient error
 # Let's Encrypt allows five failures an hour per name; retries wait 1, 4, 16, … minutes.
-BACKOFF_INITIAL_S: Final = 60.0
-BACKOFF_FACTOR: Final = 4.0
-BACKOFF_MAX_S: Final = 6 * 3_600.0
+BACKOFF: Final = Backoff(first_s=60.0, max_s=6 * 3_600.0, factor=4.0)
 
 
 def retry_backoff_s(failures: int) -> float:
@@ -38,7 +37,7 @@ def retry_backoff_s(failures: int) -> float:
     """
     if not failures:
         return TRANSIENT_RETRY_S
-    return float(min(BACKOFF_INITIAL_S * BACKOFF_FACTOR ** min(failures - 1, 10), BACKOFF_MAX_S))
+    return BACKOFF.step_s(failures)
 
 
 def retry_due_unix_s(key: IngressKey) -> float:
@@ -72,7 +71,7 @@ def renewal_due_unix_s(
     if key is None or key.requested_unix_s:
         return 0.0
     if key.problem and key.issuer == required.issuer:
-        is_misdated = key.failed_unix_s > now_unix_s + BACKOFF_INITIAL_S
+        is_misdated = key.failed_unix_s > now_unix_s + BACKOFF.first_s
         return 0.0 if is_misdated else retry_due_unix_s(key)
     issuer = issuer_of_certificate(key)
     if is_acme_issuer(issuer) and is_acme_issuer(required.issuer):

@@ -17,7 +17,6 @@ from dray.daemon.log import get_logger
 from dray.host.layout import HostLayout
 from dray.model import ClusterRecord, StoreRevision
 from dray.names import SchedulerId
-from dray.scheduler import programs
 from dray.scheduler.features.cluster_backups.feature import (
     BackupConfig,
     DailyBackups,
@@ -29,6 +28,7 @@ from dray.scheduler.store.core.keys import CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
 from dray.scheduler.store.mirror import StoreCache
+from dray.utils import processes
 from tests.builders import CLUSTER_ID, an_id
 from tests.fakes.store import MemoryData, MemoryStore
 
@@ -150,7 +150,7 @@ async def test_a_backup_ends_with_its_scheduler(plan, monkeypatch, is_starting):
 
     if is_starting:
         monkeypatch.setattr(loop, "connect_read_pipe", connect_late)
-    monkeypatch.setattr(programs, "INTERRUPT_GRACE_S", 30.0)  # a busy machine is slow to run a trap
+    monkeypatch.setattr(processes, "INTERRUPT_GRACE_S", 30.0)  # a busy host is slow to run a trap
     script = "trap 'touch ended; exit 1' INT; touch began; while :; do sleep 0.01; done"
     began, ended = (plan.directory.with_name(name) for name in ("began", "ended"))
     store = MemoryStore(MemoryData(ManualClock().monotonic_s))
