@@ -53,8 +53,6 @@ from dray.scheduler.features.rebalancing.feature import REBALANCING
 from dray.scheduler.features.sync.feature import SYNC
 from dray.scheduler.features.upgrades.feature import UPGRADES
 from dray.scheduler.features.volumes.feature import VOLUMES
-from dray.scheduler.leader.cleanup import run_cleanup_loop
-from dray.scheduler.leader.compaction import run_compaction_loop
 from dray.scheduler.leader.election.absent_managers import (
     COMPARE_TIMEOUT_S,
     GenerationCheckDependencies,
@@ -64,13 +62,13 @@ from dray.scheduler.leader.election.absent_managers import (
 )
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
 from dray.scheduler.leader.election.lease_keeper import RENEWAL_LATE_AFTER_TTL_FRACTION, LeaseKeeper
-from dray.scheduler.leader.election.prober import watch_leader
+from dray.scheduler.leader.election.prober import LeaderHostFailureDetector, watch_leader
 from dray.scheduler.leader.election.sole_lease import SoleLease
 from dray.scheduler.leader.election.state_file import StateFile
-from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
 from dray.scheduler.leader.gc_tuning import unfreeze_all
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.leader.round import SchedulingLoop
+from dray.scheduler.leader.store_maintenance import run_cleanup_loop, run_compaction_loop
 from dray.scheduler.leader.successor_images import SuccessorImages
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity

@@ -89,7 +89,7 @@ async def renew_overdue_leases(
 ) -> None:
     """Ask all managers for the leases that the stream has not renewed in time, until cancelled.
 
-    See `scheduler/nodes/deputy_leases.py`.
+    See `scheduler/nodes/lease_granter.py`.
     """
 
     async def renew(claims: list[GrantClaim]) -> None:

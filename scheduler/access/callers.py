@@ -1,8 +1,10 @@
-"""Authenticates gRPC callers by the client certificate (mTLS) of their connection."""
+"""Authenticates gRPC callers by their client certificate (mTLS), also while a stream is open."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Callable
 from typing import Any, Final
 from urllib.parse import unquote
 
@@ -15,9 +17,9 @@ from dray.access.identity import (
     IdentityKind,
 )
 from dray.access.key_proof import compute_key_digest
-from dray.clock import Clock, SystemClock
+from dray.clock import Clock, SystemClock, in_step_s
 from dray.cluster.docker_sockets import access_of
-from dray.errors import PermissionDenied
+from dray.errors import DrayError, PermissionDenied
 from dray.names import NodeId, id_text
 from dray.scheduler.access.core.ca_rotation import ca_id_of
 from dray.scheduler.access.core.deploy_keys import authenticate_session
@@ -25,12 +27,12 @@ from dray.scheduler.access.core.permissions import Caller
 from dray.scheduler.access.core.task_rights import resolve_task_caller
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["Authenticator", "read_peer_host"]
-
 _CACHED_CERTIFICATES_MAX: Final = 10_000  # certificates that are kept parsed
 _CERTIFICATE_TIME_PRECISION_S: Final = 1.0  # certificates have whole seconds
 # Daemons keep their connections when they renew, and a wrong clock must not disconnect them all.
 _DAEMON_KINDS: Final = (IdentityKind.NODE, IdentityKind.SCHEDULER)
+
+RECHECK_INTERVAL_S: Final = 1.0  # polled, because an expiry changes nothing in the store
 
 
 def read_peer_host(context: Any) -> str:
@@ -239,3 +241,44 @@ def _map_token_cas(snapshot: Snapshot) -> dict[bytes, str]:
     """Return the ids of deploy keys and join tokens, by the certificate of their own CA."""
     keys = {record.certificate: key_id for key_id, record in snapshot.deploy_keys.items()}
     return keys | {record.certificate: token_id for token_id, record in snapshot.tokens.items()}
+
+
+@contextlib.asynccontextmanager
+async def guard_stream(check: Callable[[], object]) -> AsyncIterator[None]:
+    """Call `check` periodically while the block runs, and cancel the block if it raises.
+
+    The block is cancelled wherever it waits, so it should include the writes to the client: one
+    that stops reading must not keep its stream.
+
+    Raises:
+        DrayError: The error of `check`. A retryable one is ignored, since it is no refusal.
+    """
+    failure: DrayError | None = None
+    timer: asyncio.TimerHandle
+    loop = asyncio.get_running_loop()
+
+    def schedule() -> asyncio.TimerHandle:
+        return loop.call_later(in_step_s(loop.time(), RECHECK_INTERVAL_S), recheck)
+
+    def recheck() -> None:
+        nonlocal failure, timer
+        deadline.reschedule(loop.time())  # undone below, so a bug in the check ends the stream too
+        try:
+            check()
+        except DrayError as error:
+            if not error.retryable:
+                failure = error
+                return
+        deadline.reschedule(None)
+        timer = schedule()
+
+    timer = schedule()
+    try:
+        async with asyncio.timeout(None) as deadline:
+            yield
+    except TimeoutError:
+        if failure is None:
+            raise
+        raise failure from None
+    finally:
+        timer.cancel()

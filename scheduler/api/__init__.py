@@ -1,1 +1,1 @@
-"""Implements `ClusterService`, the gRPC API that every scheduler serves to clients."""
+"""Translates gRPC calls: decodes, authorizes and routes each, and filters its response."""

@@ -15,7 +15,7 @@ from google.protobuf.message import Message
 
 from dray.convert import to_proto
 from dray.errors import DrayError, InvalidRequest, NotLeader, Unavailable
-from dray.scheduler.access.stream_guard import guard_stream
+from dray.scheduler.access.callers import guard_stream
 from dray.scheduler.api.authorization import Rechecks
 from dray.scheduler.api.calls import Endpoint, abort_call
 from dray.scheduler.application.rpc import Routing

@@ -7,14 +7,18 @@ response. With `dry_run`, the leader's plan for the draft replaces the commit.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeAlias
 
 from dray.access.identity import parse_user_name
-from dray.api.v1 import types_pb2
+from dray.api.v1 import cluster_pb2, types_pb2
+from dray.convert import from_proto
 from dray.errors import (
+    DrayError,
     InvalidRequest,
 )
 from dray.model import (
@@ -24,18 +28,31 @@ from dray.model import (
 from dray.names import ID_BYTES, RequestId, TaskId, id_text
 from dray.scheduler.commands.commit import Committer, WriteIntent, WriteOutcome
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.commands.leader_reports import with_leader_reports
 from dray.scheduler.commands.preview import DryRunPlanner
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.interfaces import LeaderState
+from dray.scheduler.state.core.lookup import project_of_request
 from dray.scheduler.state.core.outcomes import observed_outcome
 from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
 from dray.scheduler.state.peers import Peers
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import ListTasksResponse
 
 _INLINE_QUOTA_SERVICES_MAX: Final = 10_000  # summed on the event loop, in about 10 ms
 _DRY_RUN_ACTIONS_MAX: Final = 10_000  # of a reply to a dry run
 _READ_YOUR_WRITE_TIMEOUT_S: Final = 2.0  # wait for the mirror to show a write
 DraftMaker: TypeAlias = Callable[[Snapshot, WriteContext], Draft]
+
+LEADER_QUERY_TIMEOUT_S: Final = 1.0  # added to a write while the leader hangs
+PROJECT_TASKS_MAX: Final = 500  # of a project: one page, decoded on the event loop
+_REVISION_CREATING_REQUESTS: Final = (
+    cluster_pb2.ApplyProjectRequest,
+    cluster_pb2.RestartServicesRequest,
+    cluster_pb2.RevertProjectRequest,
+    cluster_pb2.RevertServiceRequest,
+    cluster_pb2.ScaleServicesRequest,
+)
 
 
 class Writer:
@@ -180,3 +197,31 @@ def request_id_of(options: types_pb2.WriteOptions) -> RequestId:
             context={"field": "write.request_id"},
         )
     return RequestId(id_text(options.request_id))
+
+
+async def with_leader_reports(peers: Peers, state: ClusterState, request: Any) -> ClusterState:
+    """Return `state` with the reports of the request's project, if the write needs them.
+
+    A write records whether the revision that it replaces has served, and an apply retries what has
+    failed. Both depend on reports that only the leader has. If it does not respond in time, the
+    write proceeds on stored state alone.
+    """
+    if state.leader_state is not None or not isinstance(request, _REVISION_CREATING_REQUESTS):
+        return state
+    project = project_of_request(request)
+    keys = state.service_keys(project) if project else ()
+    if (
+        not 0
+        < sum(len(state.task_index.tasks_of_service(key)) for key in keys)
+        <= PROJECT_TASKS_MAX
+    ):
+        return state
+    query = cluster_pb2.ListTasksRequest(header=request.header, project=project)
+    with contextlib.suppress(DrayError):
+        message = await peers.call_leader("ListTasks", query, LEADER_QUERY_TIMEOUT_S)
+        response = from_proto(message, ListTasksResponse)
+        if response.header.is_observed and not response.next_page_token:
+            reports = (task.observed for task in response.tasks if task.observed is not None)
+            attempts = {report.task_id: report for report in reports}
+            return replace(state, leader_state=LeaderState(ObservedState(attempts=attempts)))
+    return state

@@ -1,1 +1,1 @@
-"""Leader election, and the leader's loops: scheduling rounds, autoscaling and etcd maintenance."""
+"""Leader election, scheduling rounds and their dispatch, and the store's maintenance."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
+from dray.cluster.port_reports import PortQuery
 from dray.errors import (
     DrayError,
     ErrorCode,
@@ -17,24 +18,32 @@ from dray.errors import (
     Unavailable,
 )
 from dray.images import DISK_FULL_KEY, abbreviate_digests, is_sent, reference_for_copied_image
-from dray.model import NodeCondition, PullPolicy, ServiceKey, ServiceRecord
+from dray.model import (
+    NetworkMode,
+    NodeCondition,
+    PublishedPort,
+    PublishMode,
+    PullPolicy,
+    ServiceKey,
+    ServiceRecord,
+)
 from dray.names import NodeId
 from dray.scheduler.commands.contents import ProjectContentStore
-from dray.scheduler.leader.successor_ports import find_port_conflict
 from dray.scheduler.nodes.core.image_sources import list_image_sources
-from dray.scheduler.nodes.image_copies import ImageCopier
-from dray.scheduler.nodes.image_pulls import ImagePuller
+from dray.scheduler.nodes.images import ImageCopier, ImagePuller
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
 from dray.scheduler.planning.replication.groups import ServiceImage
+from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageIdentity, ImageLayers, ImageLookup
-
-__all__ = ["SuccessorImages"]
 
 CHECK_TTL_S: Final = 15.0  # an image may be pruned, and a registry may come back
 RESPONSE_RETRY_S: Final = 1.0
 CONCURRENT_PULLS_MAX: Final = 4  # of one project, so that a slow registry delays no other
 _FULL_DISK_KEYS: Final = frozenset({"image", DISK_FULL_KEY})  # other limits have the same code
+
+QUERY_TIMEOUT_S: Final = 10.0
 
 
 class SuccessorImages:
@@ -212,3 +221,58 @@ class SuccessorImages:
         if not is_complete:
             raise Unavailable("a node that may have it does not respond")
         return None
+
+
+async def find_port_conflict(
+    relays: RelayBroker, snapshot: Snapshot, record: ServiceRecord, node_id: NodeId
+) -> str:
+    """Return why a task of a revision could not publish its ports on a node; empty: it could.
+
+    A port in ingress mode counts only if it is busy on every node. A node that cannot be asked
+    shows no conflict: `dray up` still fails if the nodes do not confirm the port later.
+    """
+    ports = _list_new_ports(snapshot, record)
+    on_host = tuple(port for port in ports if port.mode is PublishMode.HOST)
+    if on_host and (conflict := await _ask(relays, node_id, on_host)):
+        return conflict
+    ingress = tuple(port for port in ports if port.mode is PublishMode.INGRESS)
+    conflict = await _ask(relays, node_id, ingress) if ingress else ""
+    if not conflict:
+        return ""
+    others = (_ask(relays, other, ingress) for other in snapshot.nodes if other != node_id)
+    return f"{conflict} on every node" if all(await asyncio.gather(*others)) else ""
+
+
+def _list_new_ports(snapshot: Snapshot, record: ServiceRecord) -> list[PublishedPort]:
+    """Return the fixed IPv4 ports that the project's present tasks certainly do not hold."""
+    ports = [
+        port
+        for port in record.spec.ports
+        if port.published and not (port.published_end or port.takes_over or ":" in port.listens_on)
+    ]
+    revisions = {
+        (task.slot.service_key, task.service_revision)
+        for assignment in (snapshot.assignments.values() if ports else ())
+        for task in assignment.tasks
+        if task.slot.project == record.project
+    }
+    present = [other.spec for key in revisions if (other := snapshot.service_revision(*key))]
+    if any(spec.task.network_mode is NetworkMode.HOST for spec in present):
+        return []  # such a container looks like another program
+    held = {port for spec in present for port in spec.ports if port.mode is PublishMode.INGRESS}
+    return [port for port in ports if port not in held]
+
+
+async def _ask(relays: RelayBroker, node_id: NodeId, ports: tuple[PublishedPort, ...]) -> str:
+    try:
+        async with (
+            asyncio.timeout(QUERY_TIMEOUT_S),
+            relays.open(node_id, OpenRelay(check_ports=PortQuery(ports))) as relay,
+        ):
+            async for _ in relay.output():
+                pass
+    except DrayError as error:
+        return error.message if error.code is ErrorCode.ALREADY_EXISTS else ""
+    except TimeoutError:
+        pass
+    return ""

@@ -43,9 +43,8 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId, id_bytes, id_text
-from dray.scheduler.access.callers import Authenticator, read_peer_host
+from dray.scheduler.access.callers import Authenticator, guard_stream, read_peer_host
 from dray.scheduler.access.core.ca_rotation import active_cas, ca_id_of
-from dray.scheduler.access.stream_guard import guard_stream
 from dray.scheduler.nodes.core.admission import (
     Registration,
     check_cluster_id,
@@ -55,9 +54,9 @@ from dray.scheduler.nodes.core.admission import (
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.image_sources import image_sources
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_public_address
-from dray.scheduler.nodes.deputy_leases import renew_as_deputy
 from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
-from dray.scheduler.nodes.image_copies import ImageCopier
+from dray.scheduler.nodes.images import ImageCopier
+from dray.scheduler.nodes.lease_granter import renew_as_deputy
 from dray.scheduler.nodes.loop_throttle import LoopThrottle
 from dray.scheduler.nodes.migration_notice import announce_migration
 from dray.scheduler.nodes.relays import RELAY_OPEN_TIMEOUT_S, NodeRelayBroker

@@ -59,8 +59,8 @@ from dray.scheduler.nodes.core.sessions import (
 )
 from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
-from dray.scheduler.state.core.condition_messages import describe_disconnected_node
 from dray.scheduler.state.core.traffic import TrafficRates
+from dray.scheduler.state.core.warnings import describe_disconnected_node
 
 __all__ = ["PENDING_CHANGES_MAX", "NodeConnection", "NodeStreams"]
 

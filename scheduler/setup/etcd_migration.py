@@ -30,7 +30,6 @@ from dray.scheduler.setup.bootstrap import (
     write_bootstrap_records,
 )
 from dray.scheduler.store.core.alert_records import AlertTargetRecord
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import (
     CLUSTER_KEY,
@@ -55,6 +54,7 @@ from dray.scheduler.store.core.records import (
     TokenRecord,
 )
 from dray.scheduler.store.core.sealing import NO_SEALER, Sealer, read_keys
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore
 from dray.scheduler.store.interface import (
     TXN_BYTES_MAX,

@@ -25,14 +25,9 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
-from dray.scheduler.store.core import (
-    alert_records,
-    backup_records,
-    keys,
-    operation_records,
-    records,
-    replication_records,
-)
+from dray.scheduler.store.core import alert_records, keys, records, volume_records
+from dray.scheduler.store.core import volume_records as operation_records
+from dray.scheduler.store.core import volume_records as replication_records
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
 from dray.scheduler.store.core.codec import StoredValue, decode, decode_as, encode
 from dray.scheduler.store.core.keys import KeyKind, parse_key
@@ -74,7 +69,7 @@ RECORD_MODULES = [
     for module in (
         records,
         alert_records,
-        backup_records,
+        volume_records,
         operation_records,
         replication_records,
         replication,
@@ -167,7 +162,7 @@ def test_records_and_messages_mirror_each_other() -> None:
     """Every class of `records` has a message and the other way round."""
     names = {
         *records.__all__,
-        *backup_records.__all__,
+        *volume_records.__all__,
         *replication_records.__all__,
         *operation_records.__all__,
     }

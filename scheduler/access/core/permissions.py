@@ -189,3 +189,17 @@ def matches_project_patterns(project: str, patterns: Sequence[str]) -> bool:
 def _role_with_article(role: Role) -> str:
     name = role.name.lower()
     return f"{'an' if name[0] in 'aeiou' else 'a'} {name}"
+
+
+def has_lost_rights(before: User, after: User) -> bool:
+    """Return whether `before` has a right, project or allowance that `after` lacks."""
+    if not RIGHTS_BY_ROLE[before.role] <= RIGHTS_BY_ROLE[after.role]:
+        return True
+    if after.role is Role.TENANT and (
+        before.role is not Role.TENANT or not set(before.allowed) <= set(after.allowed)
+    ):
+        return True  # such as a shell in a privileged container
+    if not after.role.is_project_scoped or before.projects == after.projects:
+        return False
+    # `*` is the only wildcard, so a pattern that matches the text of another one covers it.
+    return not all(matches_project_patterns(old, after.projects) for old in before.projects)

@@ -16,9 +16,9 @@ from dray.cluster.docker_sockets import Access, access_of, reaches_docker
 from dray.errors import PermissionDenied, ResourceExhausted
 from dray.model import ServiceKey, ServiceRecord, SocketUser
 from dray.names import TaskId
-from dray.scheduler.access.core.lost_rights import has_lost_rights
 from dray.scheduler.access.core.permissions import (
     Caller,
+    has_lost_rights,
     matches_project_patterns,
     may_change,
 )

@@ -40,18 +40,18 @@ from dray.scheduler.commands.core.rules.autoscaled_replicas import (
 from dray.scheduler.commands.core.rules.backups import with_merged_backups
 from dray.scheduler.commands.core.rules.checks import (
     REPLICAS_MAX,
+    check_encrypted_networks,
     check_project,
     check_replica_capacity,
 )
 from dray.scheduler.commands.core.rules.contents import without_services_and_contents
-from dray.scheduler.commands.core.rules.encryption import check_encrypted_networks
 from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
 from dray.scheduler.commands.core.rules.replication import check_replication_conflicts
-from dray.scheduler.commands.core.rules.undo import build_undo_record
 from dray.scheduler.commands.core.rules.volumes import allow_conversions, resolve_volume_names
 from dray.scheduler.commands.core.rules.writers import check_orphan_takeover
 from dray.scheduler.commands.core.transaction import ReplyMaker, ServiceEdit, project_draft
+from dray.scheduler.commands.core.undo import build_undo_record
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.state.core.changes import service_changes
 from dray.scheduler.state.core.lookup import (

@@ -9,9 +9,12 @@ from dray.convert.wire import SERVICE_SPEC_BYTES_MAX
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, ResourceExhausted
 from dray.model import JobRun, ServiceKey, ServiceRecord, StoreRevision
 from dray.names import check_label
-from dray.scheduler.access.core.policy.confinement import decide_confinement, list_tenants
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
-from dray.scheduler.access.core.policy.limits import check_max_limits
+from dray.scheduler.access.core.policy.limits import (
+    check_max_limits,
+    decide_confinement,
+    list_tenants,
+)
 from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.commands.core.rules.quotas import check_quota

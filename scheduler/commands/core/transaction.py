@@ -27,8 +27,8 @@ from dray.model import (
     ServiceSpec,
     StoreRevision,
 )
-from dray.scheduler.access.core.policy.confinement import decide_confinement, list_tenants
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
+from dray.scheduler.access.core.policy.limits import decide_confinement, list_tenants
 from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.rules.addresses import (
@@ -37,8 +37,7 @@ from dray.scheduler.commands.core.rules.addresses import (
     has_vip,
     static_address_claims,
 )
-from dray.scheduler.commands.core.rules.quotas import check_quota
-from dray.scheduler.commands.core.rules.shares import check_tenant_shares
+from dray.scheduler.commands.core.rules.quotas import check_quota, check_tenant_shares
 from dray.scheduler.commands.core.rules.writers import check_database_servers
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.state.core.outcomes import RevisionOutcomes

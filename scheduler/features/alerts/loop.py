@@ -11,8 +11,7 @@ from typing import Final
 from dray.clock import sleep_in_step
 from dray.errors import DrayError
 from dray.scheduler.application.feature import Application, Feature
-from dray.scheduler.features.alerts.core.relapses import RelapseWatch
-from dray.scheduler.features.alerts.core.tracking import ProblemTracker
+from dray.scheduler.features.alerts.core.tracking import ProblemTracker, RelapseWatch
 from dray.scheduler.features.alerts.dispatcher import AlertDispatcher
 from dray.scheduler.features.cluster.core.problems import FAULT_GRACE_S
 from dray.scheduler.planning.catch import call_catching_errors

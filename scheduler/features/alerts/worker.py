@@ -20,8 +20,7 @@ from urllib.parse import unquote
 import requests
 
 from dray import __version__
-from dray.scheduler.features.alerts.core.markup import defuse_markup
-from dray.scheduler.features.alerts.core.summary import summarise_problems
+from dray.scheduler.features.alerts.core.chat import defuse_markup, summarise_problems
 
 __all__ = ["main"]
 

@@ -17,8 +17,10 @@ from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.writer import DraftMaker, request_id_of
 from dray.scheduler.features.cluster.core import nodes
-from dray.scheduler.features.cluster.core.cluster_settings import update_cluster
-from dray.scheduler.features.cluster.core.network_encryption import set_network_encryption
+from dray.scheduler.features.cluster.core.cluster_settings import (
+    set_network_encryption,
+    update_cluster,
+)
 from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_node

@@ -21,9 +21,8 @@ from dray.errors import (
 )
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import Right
-from dray.scheduler.access.core.policy.enforcement import TenantPolicy
+from dray.scheduler.access.core.policy.enforcement import TenantPolicy, refuse_unmet_needs
 from dray.scheduler.access.core.policy.fields import Need
-from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs
 from dray.scheduler.access.core.task_rights import check_may_enter
 from dray.scheduler.application.feature import Application, Feature
 from dray.scheduler.application.relayed import RelayHandlers

@@ -8,8 +8,11 @@ from typing import Final
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.credentials.deploy_keys import DeployKeyHandlers
 from dray.scheduler.features.credentials.membership import MembershipHandlers
-from dray.scheduler.features.credentials.reencryption import reencrypt_secrets
-from dray.scheduler.features.credentials.rotation import CaHandlers, SecretsKeyHandlers
+from dray.scheduler.features.credentials.rotation import (
+    CaHandlers,
+    SecretsKeyHandlers,
+    reencrypt_secrets,
+)
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:

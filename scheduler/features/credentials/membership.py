@@ -31,7 +31,7 @@ from dray.scheduler.access.core.permissions import Right, Rule
 from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.commands.core.rules.encryption import check_plain_node_allowed
+from dray.scheduler.commands.core.rules.checks import check_plain_node_allowed
 from dray.scheduler.features.credentials.core import users as access
 from dray.scheduler.features.credentials.core.joining import NodeClaim, admit_node, record_node_key
 from dray.scheduler.nodes.core.mesh import list_private_managers

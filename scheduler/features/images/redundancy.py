@@ -17,7 +17,7 @@ from dray.errors import DrayError, NotFound
 from dray.images import HELD_LAYERS_KEY, IMAGES_PER_QUERY_MAX, is_sent
 from dray.model import NodeCondition, ServiceRecord
 from dray.names import NodeId
-from dray.scheduler.nodes.image_copies import ImageCopier
+from dray.scheduler.nodes.images import ImageCopier
 from dray.scheduler.planning.rollout.advance import target_revision
 from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot

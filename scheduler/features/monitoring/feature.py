@@ -15,10 +15,10 @@ from dray.errors import NotFound, PeerMisbehaved, Unavailable
 from dray.names import NodeId, TaskId
 from dray.scheduler.application.feature import Application
 from dray.scheduler.features.alerts.feature import AlertService
-from dray.scheduler.features.monitoring.core.access import check_may_read_metrics
 from dray.scheduler.features.monitoring.core.cluster_metrics import list_cluster_samples
 from dray.scheduler.features.monitoring.core.discovery import (
     TargetGroup,
+    check_may_read_metrics,
     list_node_targets,
     list_service_targets,
 )

@@ -20,15 +20,12 @@ from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.commands.core import projects, runs
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.commands.core.project_revert import revert_project
-from dray.scheduler.commands.core.promotion import promote_service
+from dray.scheduler.commands.core.releases import promote_service, revert_project
 from dray.scheduler.commands.core.rules.autoscaled_replicas import manual_scale_warnings
-from dray.scheduler.commands.core.rules.checks import check_project
+from dray.scheduler.commands.core.rules.checks import check_project, list_ipv6_warnings
 from dray.scheduler.commands.core.rules.contents import plan_contents, with_relabeled_entries
-from dray.scheduler.commands.core.rules.ipv6 import list_ipv6_warnings
-from dray.scheduler.commands.core.rules.renamed_volumes import list_empty_volume_warnings
-from dray.scheduler.commands.leader_reports import with_leader_reports
-from dray.scheduler.commands.writer import DraftMaker, request_id_of
+from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
+from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
 from dray.scheduler.features.volumes.backups.core.status import list_missing_target_warnings
 from dray.scheduler.features.volumes.core.releases import (
     get_undo_snapshot_id,

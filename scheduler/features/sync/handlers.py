@@ -21,8 +21,12 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
 from dray.scheduler.features.projects.compose.deployer import ComposeDeployer
 from dray.scheduler.features.sync.core import changes
-from dray.scheduler.features.sync.core.migrations import MigrationRunning, describe_migration_wait
-from dray.scheduler.features.sync.core.release import Release, draft_release
+from dray.scheduler.features.sync.core.release import (
+    MigrationRunning,
+    Release,
+    describe_migration_wait,
+    draft_release,
+)
 from dray.scheduler.features.sync.core.remote import check_sync, parse_remote
 from dray.scheduler.features.sync.core.rights import authorize_sync, is_admin
 from dray.scheduler.features.sync.core.status import describe_syncs

@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 
 from dray.errors import DrayError
 from dray.scheduler.features.sync.core.drift import record_rollback
-from dray.scheduler.features.sync.core.migrations import MigrationRunning
 from dray.scheduler.features.sync.core.release import (
+    MigrationRunning,
     Release,
     accept_unchanged,
     check_project_size,

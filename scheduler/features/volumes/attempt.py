@@ -14,9 +14,9 @@ from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.planning.reconcile.data.users import list_services
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import Backup, SavedBackup, TransferProgress
 
 __all__ = ["Attempt", "Report", "StepFunction", "list_running_pins"]

@@ -10,8 +10,7 @@ from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.volumes.core import problems
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
-from dray.scheduler.features.volumes.handlers.moves import MoveHandlers
-from dray.scheduler.features.volumes.handlers.replication import ReplicationHandlers
+from dray.scheduler.features.volumes.handlers.moves import MoveHandlers, ReplicationHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.features.volumes.handlers.storage import StorageHandlers
 from dray.scheduler.features.volumes.handlers.targets import TargetHandlers

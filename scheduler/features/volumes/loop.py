@@ -14,7 +14,6 @@ from dray.clock import sleep_in_step
 from dray.errors import DrayError
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import leases, promotion
-from dray.scheduler.features.volumes.core.conversions import explain_failed_conversion, may_convert
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.health import (
     GRACE_S,
@@ -25,7 +24,11 @@ from dray.scheduler.features.volumes.core.health import (
     find_problem,
 )
 from dray.scheduler.features.volumes.core.holders import choose_holders
-from dray.scheduler.features.volumes.core.intents import choose_destination
+from dray.scheduler.features.volumes.core.intents import (
+    choose_destination,
+    explain_failed_conversion,
+    may_convert,
+)
 from dray.scheduler.features.volumes.core.operations import (
     READING_KINDS,
     Kind,
@@ -42,7 +45,7 @@ from dray.scheduler.features.volumes.term import Change
 from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import ServiceImage, VolumeGroup, list_group_images
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.operation_records import VolumeOperation
+from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.utils.backoff import Backoff
 
 __all__ = ["ReplicationLoop"]

@@ -10,8 +10,8 @@ from typing import Final
 from dray.cluster.replication import PoolVolume, ReplicaAction, ReplicaCommand
 from dray.errors import DrayError
 from dray.names import NodeId
-from dray.scheduler.features.volumes.core.cleanup import plan_cleanup
 from dray.scheduler.features.volumes.core.promotion import describe_kept
+from dray.scheduler.features.volumes.core.snapshots import plan_cleanup
 from dray.scheduler.features.volumes.term import Term
 from dray.scheduler.planning.replication.groups import lineage_of
 from dray.scheduler.planning.replication.nodes import ReplicationView

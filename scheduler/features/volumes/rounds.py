@@ -10,11 +10,11 @@ from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaRepor
 from dray.errors import DrayError, ErrorCode, FailedPrecondition
 from dray.names import NodeId
 from dray.scheduler.features.volumes.connection import NodeConnection, transfer_snapshot
-from dray.scheduler.features.volumes.core.cleanup import keep_remnant
 from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealth
 from dray.scheduler.features.volumes.core.snapshots import (
     find_in_report,
     find_replica,
+    keep_remnant,
     name_snapshot,
     plan_round,
 )

@@ -18,9 +18,9 @@ from dray.scheduler.features.volumes.core.failures import record_failure
 from dray.scheduler.features.volumes.core.operations import Abort, Decision, GoBack, Kind, Run, Wait
 from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import TransferProgress
 
 __all__ = ["Runner"]

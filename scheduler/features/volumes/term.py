@@ -19,7 +19,7 @@ from dray.scheduler.features.volumes.connection import COMMAND_TIMEOUT_S, NodeCo
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.health import GroupHealth
 from dray.scheduler.features.volumes.core.operations import is_placeholder
-from dray.scheduler.nodes.image_pulls import ImagePuller
+from dray.scheduler.nodes.images import ImagePuller
 from dray.scheduler.planning.replication.groups import (
     GroupVolume,
     VolumeGroup,
@@ -32,8 +32,8 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import assignment_key, project_key, service_key, volume_key
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.scheduler.store.interface import Compare, Delete, Operation, Put
 
 __all__ = ["Change", "PinChange", "Term"]

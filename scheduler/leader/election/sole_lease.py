@@ -29,7 +29,7 @@ from dray.errors import DrayError, Unavailable
 from dray.model import Epoch
 from dray.scheduler.leader.election.core import is_sole_manager
 from dray.scheduler.leader.election.driver import Election
-from dray.scheduler.nodes.deputy_leases import list_deputy_leases
+from dray.scheduler.nodes.lease_granter import list_deputy_leases
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import LEADER_KEY
 from dray.scheduler.store.core.records import LeaderRecord

@@ -13,8 +13,9 @@ registers through its Hello, as in clusters without a CA.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
+from fnmatch import fnmatchcase
 from typing import Final
 
 from dray.cluster.node_messages import Hello, Refused, RefusedReason
@@ -30,26 +31,19 @@ from dray.model import (
 )
 from dray.names import NodeId, check_label
 from dray.scheduler.nodes.core.encryption import ENCRYPTION_WIRE_MINOR
-from dray.scheduler.nodes.core.protected_labels import is_label_protected
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.subnets import subnet_count, subnet_of
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 
-__all__ = [
-    "Registration",
-    "check_cluster_id",
-    "check_hello",
-    "find_or_register",
-    "register_new_node",
-]
-
 _RETRY_DELAY_FOR_OPERATOR_S: Final = 30.0  # retry delay of a node that waits for an operator
 _RETRY_DELAY_AFTER_JOIN_S: Final = (
     5.0  # retry delay after a join that this scheduler may not have seen yet
 )
 _ABSENT_KEY_REVISION: Final = StoreRevision(0)
+
+_PATTERNS_MAX: Final = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,3 +242,14 @@ def register_new_node(
 def _parse_version(text: str) -> tuple[int, ...]:
     """Return the first three numbers of a version."""
     return tuple(int(part) for part in re.findall(r"\d+", text)[:3])
+
+
+def is_label_protected(cluster: ClusterRecord, key: str) -> bool:
+    """Return whether only users may set a label."""
+    return any(fnmatchcase(key, pattern) for pattern in cluster.protected_labels)
+
+
+def protect_labels(cluster: ClusterRecord, patterns: Iterable[str]) -> ClusterRecord:
+    """Add keys or patterns to the protected ones. Past the limit, all keys are protected."""
+    merged = sorted({*cluster.protected_labels, *patterns})
+    return replace(cluster, protected_labels=("*",) if len(merged) > _PATTERNS_MAX else (*merged,))

@@ -59,15 +59,17 @@ from dray.scheduler.nodes.core.conditions import (
     MASS_FAILURE_VERDICT_DELAY_S,
     WITNESSES_NEEDED,
     WITNESSES_NEEDED_FOR_SILENCE,
+    HostStatus,
     PeerEvidence,
     ProbeFinding,
     StreamKind,
     StreamStatus,
+    ZoneMonitor,
     find_mass_failure,
+    judge_host,
+    list_probing_peers,
     node_condition,
 )
-from dray.scheduler.nodes.core.hosts import HostStatus, judge_host, list_probing_peers
-from dray.scheduler.nodes.core.zones import ZoneMonitor
 from dray.scheduler.planning.reconcile.inputs.observed import (
     ConditionChange,
     NodeObservation,

@@ -25,8 +25,8 @@ from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeReplication
 
 __all__ = [
     "GroupVolume",

@@ -12,7 +12,7 @@ from typing import Final
 from dray.model import MountKind, NodeCondition, ServiceKey
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.replication_records import AnonymousPath, VolumeReplication
+from dray.scheduler.store.core.volume_records import AnonymousPath, VolumeReplication
 
 __all__ = ["is_host_up", "is_unfenced_host_just_silent", "list_anonymous_paths", "with_remains"]
 

@@ -48,20 +48,21 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY_NOTE_SUFFIX
 from dray.scheduler.planning.reconcile.rollout_status import CONFIRMATION_NOTE_PREFIX
+from dray.scheduler.state.core.blockers import (
+    describe_dead_dependency,
+    describe_stuck_runs,
+    drain_blockers,
+)
 from dray.scheduler.state.core.canary import canary_message, canary_status, traffic_percent
-from dray.scheduler.state.core.condition_messages import describe_condition
-from dray.scheduler.state.core.dead_dependencies import describe_dead_dependency
-from dray.scheduler.state.core.drain_blockers import drain_blockers
+from dray.scheduler.state.core.confirmations import assess_ports, describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.status import describe_failure
 from dray.scheduler.state.core.interfaces import LeaderState
-from dray.scheduler.state.core.port_status import assess_ports
-from dray.scheduler.state.core.stuck_runs import describe_stuck_runs
-from dray.scheduler.state.core.task_warnings import (
+from dray.scheduler.state.core.warnings import (
     crash_warning,
+    describe_condition,
     stale_reports_reason,
     unsuitable_node_warning,
 )
-from dray.scheduler.state.core.unconfirmed_routes import describe_unconfirmed_routes
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
 from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -27,8 +27,8 @@ from dray.model import (
 from dray.names import NodeId, RequestId, SchedulerId
 from dray.scheduler.store.core import records
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
-from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.views import Silence, Upgrade, User
 
 __all__ = [
@@ -90,7 +90,7 @@ KEY_ROOT: Final = "/dray/v1/"
 CA_KEY: Final = KEY_ROOT + "authority"
 CLUSTER_KEY: Final = KEY_ROOT + "cluster"
 DEPUTY_LEASES_PREFIX: Final = KEY_ROOT + "deputy-leases/"
-"""Keys that expire within seconds, and are no part of a snapshot; see `nodes/deputy_leases.py`."""
+"""Keys that expire within seconds, and are no part of a snapshot; see `nodes/lease_granter.py`."""
 GOSSIP_KEYRING_KEY: Final = KEY_ROOT + "keyring"
 LEADER_KEY: Final = KEY_ROOT + "leader"
 MIGRATION_TARGET_KEY: Final = KEY_ROOT + "moving"

@@ -24,8 +24,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
-from dray.scheduler.store.core.operation_records import VolumeOperation
-from dray.scheduler.store.core.replication_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import (
     DeployKey,
     JoinToken,

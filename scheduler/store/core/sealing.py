@@ -21,8 +21,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from dray.errors import FailedPrecondition
 from dray.model import ContentKind
 from dray.scheduler.store.core.alert_records import AlertTargetRecord
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.records import ContentRecord, IngressKey, SyncRecord
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 
 __all__ = ["KEYS_MAX", "KEY_BYTES", "NO_SEALER", "Sealer", "key_number", "read_keys", "split_keys"]
 

@@ -27,7 +27,6 @@ from dray.model import (
 )
 from dray.names import NodeId, SchedulerId
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
-from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.records import (
     AuthorityRecord,
     CronVerdict,
@@ -50,6 +49,7 @@ from dray.scheduler.store.core.records import (
     TokenRecord,
     VolumePin,
 )
+from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.views import Silence, Upgrade, User
 
 _Key = TypeVar("_Key")

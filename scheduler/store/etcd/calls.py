@@ -29,7 +29,7 @@ from dray.errors import (
     Unavailable,
 )
 from dray.retry import Backoff
-from dray.scheduler.store.etcd.errors import FailureKind, classify_failure, refusal_error
+from dray.scheduler.store.etcd.messages import FailureKind, classify_failure, refusal_error
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import ETCD_PINGS, Tls, client_channel
 

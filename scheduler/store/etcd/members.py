@@ -24,7 +24,7 @@ from dray.errors import (
 )
 from dray.retry import Backoff
 from dray.scheduler.store.etcd.calls import CallEffect, EtcdEndpointPool, EtcdMethod, EtcdTimeouts
-from dray.scheduler.store.etcd.errors import UNHEALTHY_CLUSTER_MESSAGE
+from dray.scheduler.store.etcd.messages import UNHEALTHY_CLUSTER_MESSAGE
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 from dray.utils.polling import poll

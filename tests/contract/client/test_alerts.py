@@ -15,7 +15,7 @@ from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest, NotFo
 from dray.model import AttemptState
 from dray.scheduler.features.alerts import dispatcher, loop
 from dray.scheduler.features.alerts.core import tracking
-from dray.scheduler.features.alerts.core.markup import defuse_markup
+from dray.scheduler.features.alerts.core.chat import defuse_markup
 from dray.scheduler.features.alerts.core.messages import TEST_MESSAGE, build_message
 from dray.scheduler.features.alerts.sender import identify_service, send_message
 from dray.scheduler.features.projects.core import problems as services

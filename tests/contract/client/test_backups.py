@@ -26,7 +26,7 @@ from dray.model import (
 from dray.restic.failures import Failure, build_error
 from dray.restic.location import LocationKind
 from dray.scheduler.features.volumes.backups import loop
-from dray.scheduler.features.volumes.backups.core import admission
+from dray.scheduler.features.volumes.backups.core import history
 from dray.scheduler.features.volumes.core.problems import list_backup_symptoms
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -331,7 +331,7 @@ async def test_the_schedule_makes_backups_and_expires_old_ones(monkeypatch):
 async def test_a_hanging_hook_does_not_stop_the_expiry(monkeypatch):
     """It does not use the repository. The expiry gives way when the hook ends."""
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.01)
-    monkeypatch.setattr(admission, "SLOW_AFTER_S", 0.0)
+    monkeypatch.setattr(history, "SLOW_AFTER_S", 0.0)
     async with shop("@hourly") as (made, _, nodes):
         mirror, activity = made.first.mirror, made.first.volumes.backups.activity
         runner = made.first.volumes.leader.runner

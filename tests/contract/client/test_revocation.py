@@ -50,7 +50,7 @@ by_scheduler = pytest.mark.parametrize("scheduler", [0, 1], ids=["leader", "foll
 
 @pytest.fixture(autouse=True)
 def _recheck_often(monkeypatch):
-    monkeypatch.setattr("dray.scheduler.access.stream_guard.RECHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr("dray.scheduler.access.callers.RECHECK_INTERVAL_S", 0.02)
 
 
 class EndlessRelays:

@@ -6,7 +6,7 @@ import pytest
 
 from dray.errors import ResourceExhausted
 from dray.model import IngressRoute, IngressScheme, ServiceExtensions
-from dray.scheduler.commands.core.rules.route_limits import check_route_limits
+from dray.scheduler.commands.core.rules.published_ports import check_route_limits
 from tests.builders import PROJECT, a_record, a_service, a_snapshot
 from tests.contract.client.rig import cluster, project_of
 

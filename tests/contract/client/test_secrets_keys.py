@@ -16,7 +16,7 @@ from dray.model import ProjectSpec, SecretSpec, StoreRevision
 from dray.names import SchedulerId
 from dray.scheduler.access.certificates import decrypt_ca
 from dray.scheduler.access.secrets_keys import SecretsKeySync
-from dray.scheduler.features.credentials.reencryption import reencrypt_secrets
+from dray.scheduler.features.credentials.rotation import reencrypt_secrets
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord

@@ -370,7 +370,7 @@ async def test_the_relays_of_a_removed_node_end() -> None:
 
 async def test_a_relay_outlives_its_ca_if_its_node_has_a_newer_certificate(monkeypatch) -> None:
     """A CA rotation does not interrupt `exec` or `logs`. The session of n2 shows the recheck."""
-    monkeypatch.setattr("dray.scheduler.access.stream_guard.RECHECK_INTERVAL_S", 0.02)
+    monkeypatch.setattr("dray.scheduler.access.callers.RECHECK_INTERVAL_S", 0.02)
     async with secure() as made:
         tls, service = await made.join(node_id(1), "n1"), made.cluster.service
         async with (

@@ -27,7 +27,7 @@ from dray.scheduler.access.certificates import encrypt_ca
 from dray.scheduler.access.core.etcd_ca_rotation import etcd_ca_ids, managers_on_old_ca
 from dray.scheduler.access.etcd_certificates import EtcdCertificateSync
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.features.credentials.core import ca_rotation
+from dray.scheduler.features.credentials.core import rotation
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import CA_KEY, CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
@@ -246,7 +246,7 @@ async def test_writes_go_on_while_the_authority_is_replaced(
             encrypt_ca(CertificateAuthority.new(NOW_S), SEALER, NOW_S) for _ in range(2)
         )
         call = WriteContext(RequestId(an_id(9)), NOW_S + 60.0)
-        await carry_out(ca_rotation.add_signing_ca(snapshot, new, of_store, call))
+        await carry_out(rotation.add_signing_ca(snapshot, new, of_store, call))
         snapshot = await snapshot_when(mirror, lambda each: has_followed(each, 2))
         await writer.more()
         for machine in three:  # a new connection, with the new certificate on both sides
@@ -255,7 +255,7 @@ async def test_writes_go_on_while_the_authority_is_replaced(
             await fresh.close()
         assert ended == []
 
-        await carry_out(ca_rotation.retire_old_cas(snapshot, {}, call, caller="", force=False))
+        await carry_out(rotation.retire_old_cas(snapshot, {}, call, caller="", force=False))
         if late:
             await writer.more()
             assert ended == []

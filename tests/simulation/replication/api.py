@@ -12,8 +12,7 @@ from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
-from dray.scheduler.features.volumes.handlers.moves import MoveHandlers
-from dray.scheduler.features.volumes.handlers.replication import ReplicationHandlers
+from dray.scheduler.features.volumes.handlers.moves import MoveHandlers, ReplicationHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from tests.builders import PROJECT, CountingIds
 

@@ -14,9 +14,8 @@ from dray.scheduler.features.volumes.core.operations import Kind, Step
 from dray.scheduler.planning.replication.groups import lineage_of
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import KeyKind, prefix_of
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import EventBatch, VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.scheduler.store.interface import Committed, Txn
 from dray.units import parse_duration
 from tests.simulation.replication.node import KILL_DELAY_S

@@ -23,8 +23,8 @@ from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.features.volumes.core.operations import STEPS, Kind, Step
 from dray.scheduler.planning.replication.groups import lineage_of
 from dray.scheduler.store.core import keys
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.tables import StoreTables, decode_change
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.interface import Change, Committed, Txn
 from dray.views import BackupCredentials, BackupTargetSpec
 from tests.builders import PROJECT, a_container, a_key, a_service

@@ -21,7 +21,7 @@ from dray.model import (
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import StoredValue, encode
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.scheduler.store.interface import Put, Txn
 from tests.builders import CLUSTER_ID, PROJECT, a_container, a_key, a_node, a_record, a_service
 from tests.fakes.store import MemoryData

@@ -16,10 +16,10 @@ from dray.daemon.tasks import LoopSupervisor
 from dray.model import NO_EPOCH, ContentRef, Epoch
 from dray.names import RandomIds, SchedulerId
 from dray.scheduler.features.autoscaling.feature import ScalingLoop
-from dray.scheduler.features.rebalancing.loop import RebalancingLoop
+from dray.scheduler.features.rebalancing.feature import RebalancingLoop
 from dray.scheduler.leader.election.driver import Candidate, Election, LeaderTerm
+from dray.scheduler.leader.election.prober import LeaderHostFailureDetector
 from dray.scheduler.leader.election.state_file import StateFile
-from dray.scheduler.leader.election.witnesses import LeaderHostFailureDetector
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.metrics import Metrics

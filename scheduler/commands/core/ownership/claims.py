@@ -17,19 +17,10 @@ from typing import Final, NamedTuple
 from dray.compose.schema.xdray_keys import LIST_LENGTH_MAX
 from dray.errors import ResourceExhausted
 from dray.model import IngressRoute, ProjectSpec, ServiceSpec
-from dray.scheduler.access.core.permissions import matches_project_patterns
+from dray.scheduler.access.core.permissions import matches_project_patterns, may_change, may_see
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import has_placeholders, swarm_service_name
-
-__all__ = [
-    "Claim",
-    "ClaimIndex",
-    "ClaimKind",
-    "Owner",
-    "list_host_claims",
-    "list_resource_claims",
-    "overlaps",
-]
+from dray.views import Role, User
 
 # For Docker's clients, which cannot send `x-dray`.
 _SHARED_WITH_LABEL: Final = "dray.shared_with"
@@ -259,3 +250,35 @@ def overlaps(one: str, other: str) -> bool:
         start.startswith(prefix) or prefix.startswith(start)
     )
     return has_common_start and (end.endswith(suffix) or suffix.endswith(end))
+
+
+class WriterRights:
+    """The rights of a user who is already authorized to change `project`."""
+
+    def __init__(self, snapshot: Snapshot, project: str, user: str) -> None:
+        """An empty `user` is any caller of a cluster without a CA; an unknown one was removed."""
+        self._user = snapshot.users.get(user) or User(user, Role.DEPLOYER if user else Role.ADMIN)
+        self.project = project
+        self.is_tenant = self._user.role is Role.TENANT
+        self.scoped_users = [
+            other for other in snapshot.users.values() if other.role.is_project_scoped
+        ]
+
+    def may_use(self, owner: str) -> bool:
+        """Return whether the user needs no consent of a project."""
+        return owner == self.project or may_change(self._user, owner)
+
+    def may_see(self, owner: str) -> bool:
+        """Return whether messages may name a project."""
+        return may_see(self._user, owner)
+
+    def describe(self, owner: str) -> str:
+        """Return "project bank", or "another project" if the user may not see it."""
+        return f"project {owner}" if self.may_see(owner) else "another project"
+
+    def is_of_another_team(self, other: str) -> bool:
+        """Return whether some user may change the other project, but not this one."""
+        return any(
+            may_change(user, other) and not may_change(user, self.project)
+            for user in self.scoped_users
+        )

@@ -16,10 +16,10 @@ from dray.scheduler.commands.core.ownership.claims import (
     ClaimIndex,
     ClaimKind,
     Owner,
+    WriterRights,
     list_resource_claims,
     overlaps,
 )
-from dray.scheduler.commands.core.ownership.rights import WriterRights
 from dray.scheduler.commands.core.ownership.routes import (
     check_new_route,
     check_not_shadowed,

@@ -2,30 +2,34 @@
 
 A whole apply is checked completely. Partial applies and reverts are checked for what they begin to
 use, so a project that has lost an owner's consent can still be scaled, restarted and rolled back.
+
+A tenant's published ports are its alone. Other users may publish one port number twice: on
+different nodes (`mode: host`) or addresses.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from dray.model import MountKind, ProjectSpec, ServiceSpec
+from dray.cluster.ingress import PROXY_PORTS, with_ports_of_proxy
+from dray.cluster.ports import DAEMON_PORTS
+from dray.errors import PermissionDenied
+from dray.model import MountKind, PortProtocol, ProjectSpec, PublishedPort, PublishMode, ServiceSpec
 from dray.scheduler.commands.core.ownership.claims import (
     Claim,
     ClaimKind,
+    WriterRights,
     list_host_claims,
     list_resource_claims,
 )
 from dray.scheduler.commands.core.ownership.names import NameOwnership
-from dray.scheduler.commands.core.ownership.ports import check_tenant_ports
-from dray.scheduler.commands.core.ownership.rights import WriterRights
 from dray.scheduler.commands.core.ownership.routes import identify_route
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-
-__all__ = ["CheckedProject", "check_ownership"]
+from dray.views import RolloutState
 
 
 class CheckedProject(NamedTuple):
@@ -93,3 +97,47 @@ def _select_used(claims: Iterable[Claim], services: Iterable[ServiceSpec]) -> li
         keys.update((ClaimKind.CONFIG, mount.source) for mount in container.configs)
         keys.update((ClaimKind.SECRET, mount.source) for mount in container.secrets)
     return [claim for claim in claims if (claim.kind, claim.key) in keys]
+
+
+def check_tenant_ports(
+    snapshot: Snapshot, ports: Iterable[tuple[str, PublishedPort]], rights: WriterRights
+) -> None:
+    """Refuse new ports, each with its service, that could get connections meant for others.
+
+    Raises:
+        PermissionDenied: The message names the port.
+    """
+    # Bit masks of port numbers, since ranges can be long.
+    taken = dict.fromkeys(PortProtocol, sum(1 << number for number in DAEMON_PORTS))
+    for spec in _list_foreign_services(snapshot, rights):
+        for port in spec.ports:
+            taken[port.protocol] |= _build_mask(port)
+    # Ingress may be enabled later, which only a port in ingress mode would prevent.
+    proxy_mask = sum({_build_mask(port) for port in PROXY_PORTS})
+    for service, port in ports:
+        reserved = taken[port.protocol] | (proxy_mask if port.mode is PublishMode.HOST else 0)
+        if common := reserved & _build_mask(port):
+            field = f"services.{service}.ports"
+            raise PermissionDenied(
+                f"{field}: port {common.bit_length() - 1}/{port.protocol.name.lower()} belongs to "
+                "the cluster or to another project",
+                hint="publish another port, or use a route of `x-dray.ingress`",
+                context={"field": field},
+            )
+
+
+def _list_foreign_services(snapshot: Snapshot, rights: WriterRights) -> Iterator[ServiceSpec]:
+    """Yield other teams' services, and the revisions that they may roll back to."""
+    for key, record in snapshot.services.items():
+        if rights.may_use(key.project):
+            continue
+        yield with_ports_of_proxy(key, record.spec)
+        rollout = snapshot.rollouts.get(key)
+        if rollout is not None and rollout.state is not RolloutState.COMPLETED:
+            older = snapshot.service_revision(key, rollout.from_revision)
+            yield from (older.spec,) if older else ()
+
+
+def _build_mask(port: PublishedPort) -> int:
+    first, last = port.published, min(max(port.published, port.published_end), 65_535)
+    return (2 << last) - (1 << first) if 0 < first <= last else 0

@@ -13,8 +13,7 @@ from urllib.parse import unquote
 
 from dray.errors import AlreadyExists, PermissionDenied
 from dray.model import IngressScheme
-from dray.scheduler.commands.core.ownership.claims import Claim
-from dray.scheduler.commands.core.ownership.rights import WriterRights
+from dray.scheduler.commands.core.ownership.claims import Claim, WriterRights
 
 __all__ = ["check_new_route", "check_not_shadowed", "identify_route"]
 

@@ -12,16 +12,25 @@ from typing import Final
 
 from dray.compose.checks.acceptance import find_contradictions, find_unsupported
 from dray.convert.wire import CONTENT_BYTES_MAX
-from dray.errors import InvalidRequest
-from dray.model import JOB_KINDS, ONLY_BY_HAND, MountKind, ProjectSpec, ServiceSpec
+from dray.errors import FailedPrecondition, InvalidRequest
+from dray.model import (
+    JOB_KINDS,
+    NO_KEY,
+    ONLY_BY_HAND,
+    ClusterRecord,
+    MountKind,
+    NetworkEncryption,
+    NetworkSpec,
+    ProjectSpec,
+    ServiceSpec,
+)
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
 from dray.names import check_project_name, check_service_name
 from dray.scheduler.commands.core.rules.backups import check_backups
 from dray.scheduler.commands.core.rules.replication import check_replication_values
+from dray.scheduler.nodes.core.encryption import requires_encryption
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.snapshot import Snapshot
-
-__all__ = ["REPLICAS_MAX", "check_project", "check_replica_capacity"]
 
 REPLICAS_MAX: Final = 100_000  # of one service: above any cluster that the tests have seen
 
@@ -141,3 +150,48 @@ def check_replica_capacity(
                 hint=f"request at most {replicas_max}, or add nodes first",
                 context={"field": f"services.{service.name}.deploy.replicas"},
             )
+
+
+def list_ipv6_warnings(cluster: ClusterRecord, project: ProjectSpec) -> list[str]:
+    """Return a warning that names the first key without effect, if there is one."""
+    keys = [f"networks.{spec.key}.enable_ipv6" for spec in project.networks if spec.enable_ipv6]
+    keys += [
+        f"the IPv6 address in services.{service.name}.ports"
+        for service in project.services
+        if any(":" in port.host_ip for port in service.ports)
+    ]
+    if cluster.range6_cidr or not keys:
+        return []
+    return [f"{keys[0]} has no effect while the cluster's IPv6 is off: `dray network ipv6 on`"]
+
+
+def check_encrypted_networks(cluster: ClusterRecord, networks: Iterable[NetworkSpec]) -> None:
+    """Refuse the first network whose traffic would be plain text against its file.
+
+    Raises:
+        InvalidRequest: With the path of the option in `context["field"]`.
+    """
+    state = cluster.encryption or NetworkEncryption()
+    if state.is_enforced and not state.accepted_plain_zones:
+        return
+    where = f" inside {', '.join(state.accepted_plain_zones)}" if state.is_enforced else ""
+    for network in filter(requires_encryption, networks):
+        field = f"networks.{network.key}.driver_opts.encrypted"
+        raise InvalidRequest(
+            f"{field} requires encryption, and this cluster does not encrypt traffic{where}",
+            hint="an operator can switch it on: `dray network encrypt`",
+            context={"field": field},
+        )
+
+
+def check_plain_node_allowed(cluster: ClusterRecord) -> None:
+    """Refuse a host that cannot encrypt, if the cluster's nodes do.
+
+    Raises:
+        FailedPrecondition: With "cannot_encrypt" in `context["field"]`.
+    """
+    if cluster.encryption is not None and cluster.encryption.sending_key_number != NO_KEY:
+        raise FailedPrecondition(
+            "this cluster encrypts the traffic between its nodes, and this host cannot",
+            context={"field": "cannot_encrypt"},
+        )

@@ -1,30 +1,47 @@
-"""Enforces a user's quota of CPU, memory and replicas on changes to projects.
+"""Enforces a user's quota, and a tenant's share of the cluster's routes, addresses and ports.
 
 Usage is reservations times replicas. Limits do not count, and a service without reservations uses
 only replicas. A global service counts once for each node that it may run on; a job counts the tasks
 that may run at once, even after they finish; an autoscaled service counts its maximum, so that
 scaling never exceeds a quota.
+
+A tenant's projects together may hold half of what all other projects leave. So some is always left,
+and no admin has to size a share.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+import ipaddress
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from dray.errors import ResourceExhausted
-from dray.model import GLOBAL_KINDS, NodeRecord, ServiceSpec
-from dray.scheduler.access.core.permissions import matches_project_patterns
+from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceSpec
+from dray.scheduler.access.core.permissions import matches_project_patterns, may_change
+from dray.scheduler.commands.core.rules.published_ports import (
+    DYNAMIC_PORT_RANGE,
+    INGRESS_LIMITS,
+    INGRESS_UNITS,
+    measure_ingress_usage,
+)
 from dray.scheduler.planning.placement.constraints.eligibility import may_be_eligible
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.units import format_bytes, format_cpus
 from dray.views import User
 
-__all__ = ["check_quota"]
-
 _ResourceAmounts: TypeAlias = tuple[int, int, int]
 """Reserved thousandths of a CPU, reserved bytes of memory, replicas."""
+
+_PORTS_MAX: Final = 65_535
+_DYNAMIC_PORTS_MASK: Final = (1 << DYNAMIC_PORT_RANGE.stop) - (1 << DYNAMIC_PORT_RANGE.start)
+_UNITS: Final = (
+    *INGRESS_UNITS,
+    "service addresses",
+    "published ports",
+    f"published ports from {DYNAMIC_PORT_RANGE[0]} to {DYNAMIC_PORT_RANGE[-1]}",
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,3 +165,50 @@ class _UsageCalculator:
                 may_be_eligible(spec, node) for node in self._nodes
             )
         return self._eligible_node_counts[requirements]
+
+
+def check_tenant_shares(
+    before: Snapshot, after: Snapshot, changed: Collection[ServiceKey], tenant: User
+) -> None:
+    """Refuse a change that takes a tenant beyond its share; one that takes no more always passes.
+
+    Raises:
+        ResourceExhausted: The message names the resource.
+    """
+    grown = [
+        new > old
+        for old, new in zip(_measure(before, changed), _measure(after, changed), strict=True)
+    ]
+    if not any(grown):
+        return
+    own = {project for project in after.projects if may_change(tenant, project)}
+    held = _measure(after, (key for key in after.services if key.project in own))
+    foreign = _measure(after, (key for key in after.services if key.project not in own))
+    addresses = ipaddress.ip_network(after.cluster.vip_range_cidr).num_addresses - 2
+    totals = (*INGRESS_LIMITS, addresses, _PORTS_MAX, len(DYNAMIC_PORT_RANGE))
+    for has_grown, amount, taken, total, unit in zip(
+        grown, held, foreign, totals, _UNITS, strict=True
+    ):
+        share = max(0, total - taken + 1) // 2
+        if has_grown and amount > share:
+            raise ResourceExhausted(
+                f"the tenant {tenant.name} would have {amount} {unit}; its share is {share}",
+                hint="remove some; a tenant may take half of what the other projects leave",
+            )
+
+
+def _measure(snapshot: Snapshot, keys: Iterable[ServiceKey]) -> tuple[int, ...]:
+    """Return what these services hold, in `_UNITS`."""
+    records = {key: record for key in keys if (record := snapshot.services.get(key))}
+    routes = {key: record.spec.dray.ingress for key, record in records.items()}
+    ports = 0  # a bit mask, since ranges can be long
+    for port in (port for record in records.values() for port in record.spec.ports):
+        last = min(max(port.published, port.published_end), _PORTS_MAX)
+        if 0 < port.published <= last:
+            ports |= (2 << last) - (1 << port.published)
+    return (
+        *measure_ingress_usage(snapshot, routes),
+        sum(bool(record.vip) for record in records.values()),
+        ports.bit_count(),
+        (ports & _DYNAMIC_PORTS_MASK).bit_count(),
+    )

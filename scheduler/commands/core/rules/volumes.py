@@ -1,4 +1,4 @@
-"""Decides what happens to a volume whose options, driver or labels have changed in the file.
+"""Decides what an apply does to volumes with new options, driver or labels; warns of new names.
 
 Docker uses them only when it creates a volume, and later returns the existing one. So a volume that
 holds data stays as it is, or the change is refused: data is never replaced by an empty volume. A
@@ -13,7 +13,9 @@ from __future__ import annotations
 
 import dataclasses
 import itertools
+import posixpath
 import re
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -24,12 +26,14 @@ from dray.model import (
     ProjectSpec,
     ServiceRecord,
     VolumeSpec,
+    is_in_engine,
     keeps_data,
 )
 from dray.scheduler.commands.core.draft import Draft, add_pins
+from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts
 from dray.scheduler.state.core.lookup import revisions_of, services_of
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, has_placeholders
+from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, ValueScope, has_placeholders
 
 _RECREATED_NAME_PATTERN: Final = re.compile(r"(.+)\.anew(\d+)")
 _CREATION_FIELDS: Final = ("driver", "driver_opts", "labels")
@@ -178,3 +182,53 @@ def allow_conversions(snapshot: Snapshot, draft: Draft) -> Draft:
         if pin.project == draft.project and (state := pin.replication) and state.conversion_error
     ]
     return add_pins(snapshot, draft, pins)
+
+
+def list_empty_volume_warnings(
+    before: Snapshot, after: Snapshot, project: str, orphans: Collection[str] = ()
+) -> Iterator[str]:
+    """Yield a warning for each new volume at a path where a service had data.
+
+    A new service is compared with those that the apply removes or orphans: it may be one, renamed.
+    """
+    old, new = services_of(before, project), services_of(after, project)
+    stored = {name: list_data_mounts(before, record) for name, record in old.items()}
+    if not any(stored.values()):
+        return
+    with_data = {
+        pin.volume
+        for pin in before.volume_pins.values()
+        if not pin.is_removed and (pin.is_made or pin.volume.startswith("/"))
+    }
+    gone = [m for name in sorted(old) if name not in new or name in orphans for m in stored[name]]
+    reported = set()
+    for name, record in sorted(new.items()):
+        for mount in list_data_mounts(after, record):
+            volume = mount.volume
+            if volume is None or volume.external or mount.expand(1) in with_data:
+                continue
+            if not is_in_engine(volume.driver, volume.driver_opts) or volume.name in reported:
+                continue
+            for earlier in stored.get(name, gone):
+                if _has_same_target(earlier, mount) and earlier.expand(1) in with_data:
+                    reported.add(volume.name)
+                    yield _describe_replacement(earlier, mount)
+                    break
+
+
+def _has_same_target(one: DataMount, other: DataMount) -> bool:
+    return posixpath.normpath(one.mount.target) == posixpath.normpath(other.mount.target)
+
+
+def _describe_replacement(old: DataMount, new: DataMount) -> str:
+    name = old.expand(1)
+    text = (
+        f"{new.service.service} starts empty: {new.mount.target} gets the new volume "
+        f"{new.expand(1)}, and the data stays in {name}. To keep it, "
+    )
+    if old.mount.kind is MountKind.BIND:
+        return f"{text}mount {name} again, or copy it into the volume"
+    # A template may depend on the service's name; the loader adds the replicas' suffix.
+    kept = old.name.removesuffix(REPLICA_VOLUME_SUFFIX) if old.scope is ValueScope.SLOT else name
+    value = f"'{kept}'" if has_placeholders(kept) else kept
+    return f"{text}deploy with `name: {value}` under volumes.{new.mount.source}"

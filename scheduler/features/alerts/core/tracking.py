@@ -8,6 +8,9 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.crash_loops import required_stable_uptime_s
+from dray.model import ServiceKey, SlotKey
+from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import ProblemKey, Symptom
 from dray.scheduler.store.core.alert_records import ProblemLog, TrackedProblem
 from dray.views import Problem
@@ -21,6 +24,8 @@ ENDED_PROBLEMS_MAX: Final = 300
 ENDED_TTL_S: Final = 7 * 86_400.0
 TEXT_BYTES_MAX: Final = 400
 _OVERFLOW_TOPIC: Final = "overflow"
+
+_TOPIC: Final = "replicas"
 
 
 class ProblemTracker:
@@ -133,3 +138,34 @@ def _drop_old(items: list[TrackedProblem], now_unix_s: float) -> tuple[TrackedPr
     dropped = {index for *_, index in ended[:-ENDED_PROBLEMS_MAX]}
     dropped |= {index for _, unix_s, index in ended if now_unix_s - unix_s > ENDED_TTL_S}
     return tuple(item for index, item in enumerate(items) if index not in dropped)
+
+
+class RelapseWatch:
+    """The slots that were in a crash loop in this leader term, while their problem lasts.
+
+    A task that is moved or replaced starts without a history, and looks healthy until it has
+    crashed three times again.
+    """
+
+    def __init__(self) -> None:
+        """Start without having seen anything."""
+        self._stable_uptimes_s: dict[SlotKey, float] = {}
+
+    def list_symptoms(self, state: ClusterState, items: Iterable[TrackedProblem]) -> list[Symptom]:
+        """Return symptoms that open no problem, but keep those of unproven tasks from ending."""
+        known, self._stable_uptimes_s = self._stable_uptimes_s, {}
+        symptoms = []
+        for item in items:
+            key = ServiceKey(item.problem.project, item.problem.service)
+            if item.topic != _TOPIC or item.problem.ended_unix_s:
+                continue
+            for task in state.tasks_of(key) if key in state.snapshot.services else ():
+                report = task.observed
+                if report is not None and task.is_crash_looping:
+                    known[task.slot] = required_stable_uptime_s(report.short_runs_s)
+                if task.slot not in known:
+                    continue
+                uptime_s = self._stable_uptimes_s[task.slot] = known[task.slot]
+                if report is not None and state.now_unix_s < report.started_unix_s + uptime_s:
+                    symptoms.append(Symptom(_TOPIC, math.inf, item.problem))
+        return symptoms

@@ -20,9 +20,9 @@ from dray.model import (
     string_map,
 )
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
-from dray.scheduler.nodes.core.protected_labels import is_label_protected, protect_labels
-from dray.scheduler.state.core.condition_messages import describe_condition
+from dray.scheduler.nodes.core.admission import is_label_protected, protect_labels
 from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
+from dray.scheduler.state.core.warnings import describe_condition
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     CLUSTER_KEY,

@@ -9,8 +9,8 @@ from typing import Final
 from dray.model import Availability, FaultKind, NodeCondition
 from dray.scheduler.planning.reconcile.damage import describe_corrupt_record
 from dray.scheduler.state.core.cluster import ClusterState
-from dray.scheduler.state.core.condition_messages import describe_condition
 from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.core.warnings import describe_condition
 from dray.views import EtcdStatus, Node, Problem
 
 __all__ = ["describe_skipped", "list_cluster_symptoms", "list_node_symptoms"]

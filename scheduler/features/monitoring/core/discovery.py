@@ -1,4 +1,4 @@
-"""Lists scrape targets in the format of Prometheus' HTTP service discovery."""
+"""Decides which tasks may scrape the cluster, and lists the targets for Prometheus."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from collections.abc import Iterator, Mapping
 from typing import Final, TypedDict
 
 from dray.cluster.ports import METRICS_ENDPOINT_PORT
+from dray.errors import PermissionDenied
 from dray.model import NetworkMode, ServiceKey, ServiceSpec
+from dray.names import NodeId, TaskId
+from dray.scheduler.access.core.policy.limits import has_tenant
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
-
-__all__ = ["TargetGroup", "list_node_targets", "list_service_targets"]
 
 _LABEL_PREFIX: Final = "prometheus.io/"
 _PORT_PATTERN: Final = re.compile(r"[1-9][0-9]{0,4}")
@@ -90,3 +92,23 @@ def _find_address(state: ClusterState, spec: ServiceSpec, task: Task) -> str:
     assert state.leader_state is not None  # it has the report
     node = state.leader_state.observed.nodes.get(task.node_id) if task.node_id else None
     return node.info.advertise_address if node is not None and node.info is not None else ""
+
+
+def check_may_read_metrics(snapshot: Snapshot, node_id: NodeId, task_id: TaskId) -> None:
+    """Check a node's claim that it asks for one of its tasks with `x-dray.read_metrics`.
+
+    Raises:
+        PermissionDenied: It has no such task, or the task is in a tenant's project.
+    """
+    assignment = snapshot.assignments.get(node_id)
+    tasks = assignment.tasks if assignment is not None else ()
+    task = next((task for task in tasks if task.task_id == task_id), None)
+    record = (
+        snapshot.service_revision(task.slot.service_key, task.service_revision) if task else None
+    )
+    if record is None or not record.spec.task.container.read_metrics:
+        raise PermissionDenied("only a task with x-dray.read_metrics can read metrics")
+    if has_tenant(snapshot, record.project):
+        raise PermissionDenied(
+            f"{record.project} is a tenant's project, and metrics show all projects"
+        )

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import io
-from collections.abc import Callable
-from typing import Final
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
 
-from dray.api.v1 import cluster_pb2, spec_pb2
+from dray import views
+from dray.api.v1 import cluster_pb2, spec_pb2, stream_pb2, types_pb2
 from dray.convert import from_proto, refuse_unknown_fields, to_proto
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.prepull import prepull_images
@@ -19,19 +21,22 @@ from dray.scheduler.application.feature import Application, Handlers
 from dray.scheduler.application.rpc import CURRENT_CALL, Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.writer import request_id_of
+from dray.scheduler.features.cluster.nodes import NodeHandlers
+from dray.scheduler.features.images.feature import ImageHandlers
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
-from dray.scheduler.features.projects.compose.image_calls import SchedulerImageCalls
 from dray.scheduler.features.projects.compose.loader import BundleLoader
+from dray.scheduler.features.projects.reads import ProjectReadHandlers
 from dray.scheduler.features.projects.writes import ApplyDrafter, ProjectWriteHandlers
-from dray.scheduler.state.core.lookup import project_spec
+from dray.scheduler.state.core.lookup import find_project, project_spec
 from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.state.peers import FORWARD_TIMEOUT_S
 from dray.views import ApplyComposeResponse, ApplyProjectResponse, ProjectFile
-
-__all__ = ["ComposeDeployer"]
 
 LIST_ITEMS_MAX: Final = 2_000  # of each list in a request; they are decoded on the event loop
 _DRY_RUN_TIMEOUT_S: Final = 15.0
 _PULL_TIMEOUT_S: Final = 300.0  # then the rollout starts anyway; clients allow 400 s for the call
+
+_V = TypeVar("_V", views.ListNodesResponse, views.ListTasksResponse)
 
 
 class _WarningCollector:
@@ -209,3 +214,88 @@ def _parse_bundle(request: cluster_pb2.ApplyComposeRequest) -> ComposeBundle:
         force_replace=request.force_replace,
         pull=request.pull,
     )
+
+
+@dataclass(frozen=True, slots=True)
+class SchedulerImageCalls:
+    """The calls, for the already authorized caller in `header`."""
+
+    app: Application
+    header: types_pb2.RequestHeader
+
+    async def get_project(self, project: str, **_options: bool) -> views.GetProjectResponse:
+        """Return a project's spec."""
+        snapshot = self.app.environment.mirror.snapshot
+        find_project(snapshot, project)
+        return views.GetProjectResponse(spec=project_spec(snapshot, project))
+
+    async def list_nodes(self) -> views.ListNodesResponse:
+        """Return all nodes."""
+        request = cluster_pb2.ListNodesRequest(header=self.header)
+        return await self._list(
+            request, self.app.get(NodeHandlers).list_nodes, views.ListNodesResponse, "nodes"
+        )
+
+    async def list_tasks(self, project: str, services: Sequence[str]) -> views.ListTasksResponse:
+        """Return the tasks of a project's services."""
+        request = cluster_pb2.ListTasksRequest(
+            header=self.header, project=project, services=services
+        )
+        return await self._list(
+            request, self.app.get(ProjectReadHandlers).list_tasks, views.ListTasksResponse, "tasks"
+        )
+
+    async def inspect_images(
+        self, node: str, query: views.ImageQuery, *, project: str
+    ) -> AsyncGenerator[views.ImageInfo, None]:
+        """Have a node look images up."""
+        request = cluster_pb2.InspectImagesRequest(
+            header=self.header,
+            node=node,
+            query=to_proto(query, stream_pb2.ImageQuery),
+            project=project,
+        )
+        async for response in self._stream(request, self.app.get(ImageHandlers).inspect_images):
+            yield from_proto(response, views.InspectImagesResponse).image
+
+    async def fetch_image(
+        self, node: str, image: views.ImageFetch, *, project: str
+    ) -> AsyncGenerator[views.FetchImageResponse, None]:
+        """Have a node pull an image."""
+        request = cluster_pb2.FetchImageRequest(
+            header=self.header,
+            node=node,
+            image=to_proto(image, stream_pb2.ImageFetch),
+            project=project,
+        )
+        async for response in self._stream(request, self.app.get(ImageHandlers).fetch_image):
+            yield from_proto(response, views.FetchImageResponse)
+
+    def _stream(
+        self, request: Any, handler: Callable[[Any], AsyncIterator[Any]]
+    ) -> AsyncIterator[Any]:
+        if (leader := self.app.environment.remote_leader()) is None:
+            return handler(request)
+        method = request.DESCRIPTOR.name.removesuffix("Request")
+        return self.app.peers.stream_from_leader(method, request, leader)
+
+    async def _list(
+        self,
+        request: Any,
+        handler: Callable[[Any], Awaitable[HandlerResult]],
+        view: type[_V],
+        field: str,
+    ) -> _V:
+        """Return all pages as one; fail without a leader, rather than leave images unpinned."""
+        method = view.__name__.removesuffix("Response")
+        items: Any = ()
+        while True:
+            if self.app.environment.is_leader:
+                page: _V = (await handler(request)).reply
+            else:
+                message = await self.app.peers.call_leader(method, request, FORWARD_TIMEOUT_S)
+                page = from_proto(message, view)
+            items += getattr(page, field)
+            if not page.next_page_token:
+                return dataclasses.replace(page, **{field: items})
+            request.page.page_token = page.next_page_token

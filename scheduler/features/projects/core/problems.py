@@ -8,12 +8,12 @@ from typing import Final
 
 from dray.model import JOB_KINDS, ONLY_BY_HAND, NodeCondition, ServiceKey, ServiceRecord
 from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.state.core.blockers import describe_stuck_runs
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.status import format_time
-from dray.scheduler.state.core.stuck_runs import describe_stuck_runs
 from dray.scheduler.state.core.symptoms import Symptom
-from dray.scheduler.state.core.task_warnings import CRASH_LOOP_WARNING
-from dray.scheduler.state.core.unconfirmed_routes import describe_unconfirmed_routes
+from dray.scheduler.state.core.warnings import CRASH_LOOP_WARNING
 from dray.scheduler.store.core.records import RunVerdict
 from dray.views import Problem, RolloutState, SlotState, Task
 

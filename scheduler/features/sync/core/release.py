@@ -9,7 +9,7 @@ from typing import Final
 
 from dray.cluster.docker_sockets import access_of
 from dray.errors import FailedPrecondition, PermissionDenied, ResourceExhausted
-from dray.model import ProjectSource, ProjectSpec, ServiceKey
+from dray.model import AttemptState, DependencyCondition, ProjectSource, ProjectSpec, ServiceKey
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
@@ -17,25 +17,14 @@ from dray.scheduler.features.sync.core.changes import compare_unchanged
 from dray.scheduler.features.sync.core.drift import record_rollback, record_service
 from dray.scheduler.features.sync.core.rights import authorize_sync, restrict_to_project
 from dray.scheduler.features.sync.core.tree import CommitFiles
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import sync_key, user_key
 from dray.scheduler.store.core.records import ProjectRecord, SyncDeployment, SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, Put
-from dray.views import SyncCredentials, User
-
-__all__ = [
-    "Release",
-    "accept_unchanged",
-    "check_project_size",
-    "compute_digest",
-    "draft_release",
-    "finish_run",
-    "is_forced",
-    "list_input_files",
-    "needs_fetch",
-    "refuse_deleted_files",
-]
+from dray.views import SyncCredentials, Task, User
 
 _SERVICES_MAX: Final = 1_000  # each takes about 100 bytes of the sync's record
 
@@ -212,3 +201,36 @@ def _check_as_deployer(
             f"{refused[0]} belongs to another project, and a sync has rights only to {project}",
             hint="its owner can allow this with x-dray.shared_with",
         )
+
+
+class MigrationRunning(FailedPrecondition):
+    """A commit has to wait; the sync has not failed."""
+
+
+def describe_migration_wait(state: ClusterState, sync: SyncRecord, commit: str) -> str:
+    """Return why a new commit must wait, or "". A migration is a job that a service waits for."""
+    if is_forced(sync) or (sync.deployment and sync.deployment.commit == commit):
+        return ""
+    migrations = {
+        dependency.service
+        for record in services_of(state.snapshot, sync.project).values()
+        for dependency in record.spec.depends_on
+        if dependency.condition is DependencyCondition.COMPLETED
+    }
+    for name in sorted(migrations):
+        key = ServiceKey(sync.project, name)
+        if key in state.snapshot.services and any(map(_may_be_working, state.tasks_of(key))):
+            return (
+                f"commit {commit[:8]} waits for {name} to finish "
+                f"(`dray sync run --force {sync.project}` does not wait)"
+            )
+    return ""
+
+
+def _may_be_working(task: Task) -> bool:
+    """A job that cannot start or keeps failing must not hold back the commit that fixes it."""
+    if task.task_id is None or task.is_stopping or task.is_crash_looping:
+        return False
+    if task.observed is None:  # a new leader has no reports yet
+        return True
+    return AttemptState.CREATING <= task.observed.state <= AttemptState.RUNNING

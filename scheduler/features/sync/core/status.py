@@ -9,7 +9,7 @@ from dray.errors import DrayError
 from dray.model import ServiceKey
 from dray.scheduler.commands.core.projects import has_failed_rollout_or_job
 from dray.scheduler.features.sync.core.drift import find_drift, find_rollbacks
-from dray.scheduler.features.sync.core.migrations import describe_migration_wait
+from dray.scheduler.features.sync.core.release import describe_migration_wait
 from dray.scheduler.features.sync.core.rights import authorize_sync
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Symptom

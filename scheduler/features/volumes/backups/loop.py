@@ -15,8 +15,7 @@ from dray.errors import DeadlineExceeded, DrayError, ErrorCode
 from dray.model import ONLY_BY_HAND, NodeCondition
 from dray.names import NodeId
 from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
-from dray.scheduler.features.volumes.backups.core.admission import RunSlot, is_slow, may_start
-from dray.scheduler.features.volumes.backups.core.history import is_due
+from dray.scheduler.features.volumes.backups.core.history import RunSlot, is_due, is_slow, may_start
 from dray.scheduler.features.volumes.backups.core.status import (
     find_status,
     list_missing_target_events,
@@ -26,17 +25,19 @@ from dray.scheduler.features.volumes.backups.core.volumes import (
     list_policy_volumes,
     list_saved_together,
 )
-from dray.scheduler.features.volumes.backups.expiry import expire_backups
-from dray.scheduler.features.volumes.backups.operations import BackupOperations
+from dray.scheduler.features.volumes.backups.operations import BackupOperations, expire_backups
 from dray.scheduler.features.volumes.core.operations import Kind, VolumeBusy, raise_if_failed
 from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.planning.jobs.schedule import Schedule
-from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import backup_status_key
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import (
+    BackupStatus,
+    BackupTargetRecord,
+    VolumeOperation,
+)
 from dray.scheduler.store.interface import Delete, Operation, Put
 from dray.views import BackupSelection, RunHistory
 

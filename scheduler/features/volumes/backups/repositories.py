@@ -1,8 +1,10 @@
-"""Opens a backup target's repository for jobs on nodes."""
+"""Opens a backup target's repository for jobs on nodes, and tracks who uses it."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -12,20 +14,20 @@ from dray.convert import from_bytes
 from dray.errors import DrayError, NotLeader, ResourceExhausted, Unavailable
 from dray.model import NodeCondition, NodeRecord
 from dray.names import NodeId
+from dray.restic.failures import Failure, has_failure
 from dray.restic.location import derive_node_password, parse_location
-from dray.scheduler.features.volumes.backups.activity import OnProgress
 from dray.scheduler.features.volumes.backups.node_jobs import run_node_job
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.state.environment import ApiEnvironment
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
-from dray.views import BackupCredentials
-
-__all__ = ["Repositories"]
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
+from dray.views import BackupCredentials, TransferProgress
 
 SNAPSHOTS_MAX: Final = 200_000  # in one listing
 _NODES_TRIED_MAX: Final = 3  # for a job that any node can run
 _CACHED_PASSWORDS_MAX: Final = 64
 _CONNECTED: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
+
+OnProgress = Callable[[TransferProgress], None]
 
 
 class Repositories:
@@ -138,3 +140,39 @@ class Repositories:
                 node.name,
             ),
         )
+
+
+class Activity:
+    """The running operations.
+
+    Attributes:
+        users_by_target: The number of operations on each target, apart from expiry.
+        expiry_tasks: The running expiries, by target. restic needs the repository to itself.
+        changed_targets: Targets that got a backup after their last expiry began.
+        full_targets: Targets on which a backup ran out of space since they were last pruned.
+    """
+
+    def __init__(self) -> None:
+        """Start without operations."""
+        self.users_by_target: Counter[str] = Counter()
+        self.expiry_tasks: dict[str, asyncio.Task[None]] = {}
+        self.changed_targets: set[str] = set()
+        self.full_targets: set[str] = set()
+
+    def note_failure(self, target: str, error: DrayError) -> None:
+        """Request an expiry if a backup has filled its target; its partial upload stays there."""
+        if has_failure(error, Failure.TARGET_FULL):
+            self.changed_targets.add(target)
+            self.full_targets.add(target)
+
+    @contextlib.asynccontextmanager
+    async def share(self, target: str) -> AsyncIterator[None]:
+        """Use a target. Its expiry is interrupted, which is safe, so that a restore never waits."""
+        self.users_by_target[target] += 1
+        try:
+            if (expiry := self.expiry_tasks.get(target)) is not None:
+                expiry.cancel()
+                await asyncio.wait({expiry})
+            yield
+        finally:
+            self.users_by_target[target] -= 1

@@ -17,11 +17,11 @@ from dray.scheduler.features.volumes.backups.core.history import record_failure
 from dray.scheduler.features.volumes.backups.core.status import find_status
 from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
 from dray.scheduler.state.environment import ApiEnvironment
-from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import backup_status_key, backup_target_key
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.interface import Compare, Operation, Put
 from dray.views import RunHistory
 

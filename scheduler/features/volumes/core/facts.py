@@ -14,9 +14,9 @@ from dray.scheduler.features.volumes.core.releases import find_blocking_service
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
 
 __all__ = ["find_group", "gather_facts", "key_of"]
 

@@ -21,8 +21,8 @@ from dray.scheduler.features.volumes.core.operations import (
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.volume_records import VolumeOperation
 
 __all__ = ["describe_remains", "record_failure"]
 

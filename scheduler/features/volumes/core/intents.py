@@ -1,4 +1,8 @@
-"""Decides whether volumes may move, or be recovered, now."""
+"""Decides whether volumes may move, be converted or be recovered now.
+
+A conversion stops the volume's services. So a failed one is repeated only when a user asks for it,
+by applying the project, or while nothing uses the volume.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +14,11 @@ from dray.scheduler.features.volumes.core import promotion
 from dray.scheduler.features.volumes.core.operations import Postponed
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.replication.drains import explain_immovable
-from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.snapshot import VolumeKey
-
-__all__ = ["check_lost", "choose_destination", "find_transfer_source", "refuse_if_busy"]
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
 
 def choose_destination(
@@ -95,3 +97,15 @@ def find_transfer_source(
                 hint="see `dray node ls`",
             )
     return pin
+
+
+def explain_failed_conversion(group: VolumeGroup) -> str:
+    """Return a group's problem after a failed conversion; empty: none has failed."""
+    errors = (v.state.conversion_error for v in group.volumes if v.needs_conversion)
+    error = next(filter(None, errors), "")
+    return error and f"it was not converted, and the next `dray up` tries again: {error}"
+
+
+def may_convert(snapshot: Snapshot, group: VolumeGroup) -> bool:
+    """Return whether a conversion stops no services unasked."""
+    return not explain_failed_conversion(group) or not list_group_tasks(snapshot, group)

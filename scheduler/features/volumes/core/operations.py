@@ -13,10 +13,13 @@ from typing import Final, TypeAlias
 
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition, Unavailable
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
-from dray.scheduler.store.core.operation_records import OperationError, VolumeOperation
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import (
+    OperationError,
+    VolumeOperation,
+    VolumeReplication,
+)
 
 __all__ = [
     "CLEANUP_STEPS",

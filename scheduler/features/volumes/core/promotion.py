@@ -32,7 +32,7 @@ from dray.scheduler.planning.replication.remains import (
 )
 from dray.scheduler.planning.rollout.advance import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.store.core.events import EventDraft
-from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
+from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeReplication
 from dray.units import format_duration
 
 PROMOTIONS_MAX: Final = 16

@@ -15,7 +15,7 @@ from dray.errors import FailedPrecondition
 from dray.model import MountKind, is_everywhere
 from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
-from dray.scheduler.commands.core.project_revert import revert_project
+from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.volumes.core.operations import Kind, begin
 from dray.scheduler.features.volumes.core.promotion import PROMOTIONS_MAX
 from dray.scheduler.features.volumes.core.snapshots import RELEASE_PREFIX, find_in_report
@@ -25,10 +25,13 @@ from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.replication.groups import VolumeGroup, lineage_of, list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import services_of
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import (
+    ReplicaPromotion,
+    VolumeOperation,
+    VolumeReplication,
+)
 from dray.views import RevertProjectDataResponse
 
 __all__ = [

@@ -37,9 +37,8 @@ from dray.scheduler.features.volumes.handlers.calls import (
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.environment import HandlerResult
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import BackupTargetRecord, VolumeOperation
 from dray.views import (
     BackupSelection,
     BackUpVolumeResponse,

@@ -21,10 +21,10 @@ from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.core.operations import begin, raise_if_failed
 from dray.scheduler.features.volumes.leadership import VolumeLeader
 from dray.scheduler.features.volumes.term import Term
-from dray.scheduler.nodes.image_pulls import ImagePuller
+from dray.scheduler.nodes.images import ImagePuller
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.scheduler.store.interface import Compare
 from dray.views import SavedBackup, TransferProgress
 

@@ -31,7 +31,7 @@ from dray.scheduler.features.volumes.handlers.calls import (
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.environment import HandlerResult
-from dray.scheduler.store.core.operation_records import VolumeOperation
+from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import (
     ForkVolumeResponse,
     ResponseHeader,

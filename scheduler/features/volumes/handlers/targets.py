@@ -17,8 +17,8 @@ from dray.scheduler.features.volumes.backups.core import targets
 from dray.scheduler.features.volumes.backups.core.status import describe_targets
 from dray.scheduler.features.volumes.handlers.calls import VolumeHandlers
 from dray.scheduler.state.environment import HandlerResult
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.views import (
     BackUpClusterResponse,
     BackupCredentials,

@@ -22,9 +22,9 @@ from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.term import PinChange
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.views import BackupSelection, RunHistory
 
 __all__ = ["back_up", "restore", "save_replaced_data", "verify"]

@@ -52,8 +52,8 @@ from dray.scheduler.planning.reconcile.data.copies import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.templates.swarm import (
     PlaceholderValues,
     TemplateProblem,

@@ -12,7 +12,7 @@ from dray.model import ClusterRecord, StoreRevision
 from dray.names import RequestId
 from dray.scheduler.access.core.ca_rotation import active_cas, find_old_ca_dependents
 from dray.scheduler.commands.core.draft import WriteContext
-from dray.scheduler.features.credentials.core import ca_rotation
+from dray.scheduler.features.credentials.core import rotation
 from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import AuthorityRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -40,7 +40,7 @@ def stored() -> Snapshot:
 
 def test_a_new_authority_signs_when_all_schedulers_know_it() -> None:
     """Until then it is accepted already; the first one of a cluster signs at once."""
-    made = ca_rotation.add_signing_ca(stored(), SECOND, OF_STORE, at(1_000.0)).snapshot_after
+    made = rotation.add_signing_ca(stored(), SECOND, OF_STORE, at(1_000.0)).snapshot_after
     assert made.authority is not None
     assert made.authority.cluster == (SECOND, FIRST)
     assert active_cas(made.authority, 1_009.0) == (FIRST,)
@@ -53,14 +53,14 @@ def test_a_new_authority_signs_when_all_schedulers_know_it() -> None:
 
 def test_the_older_ones_go_when_it_signs() -> None:
     """Not before, whatever is asked for; repeating it is harmless."""
-    made = ca_rotation.add_signing_ca(stored(), SECOND, OF_STORE, at(1_000.0)).snapshot_after
+    made = rotation.add_signing_ca(stored(), SECOND, OF_STORE, at(1_000.0)).snapshot_after
     with pytest.raises(FailedPrecondition, match="does not sign yet") as early:
-        ca_rotation.retire_old_cas(made, {}, at(1_009.0), caller="", force=True)
+        rotation.retire_old_cas(made, {}, at(1_009.0), caller="", force=True)
     assert early.value.retryable
-    last = ca_rotation.retire_old_cas(made, {}, at(1_010.0), caller="", force=False).snapshot_after
+    last = rotation.retire_old_cas(made, {}, at(1_010.0), caller="", force=False).snapshot_after
     assert last.authority == AuthorityRecord((SECOND,))
     assert (
-        ca_rotation.retire_old_cas(last, {}, at(1_011.0), caller="", force=False).snapshot_after
+        rotation.retire_old_cas(last, {}, at(1_011.0), caller="", force=False).snapshot_after
         == last
     )
 
@@ -69,4 +69,4 @@ def test_there_is_a_limit() -> None:
     """Each one is checked at every handshake."""
     many = replace(stored(), authority=AuthorityRecord((FIRST,) * 8))
     with pytest.raises(FailedPrecondition, match="8 CAs already"):
-        ca_rotation.add_signing_ca(many, SECOND, OF_STORE, at(1_000.0))
+        rotation.add_signing_ca(many, SECOND, OF_STORE, at(1_000.0))

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dray.scheduler.access.core.lost_rights import has_lost_rights
+from dray.scheduler.access.core.permissions import has_lost_rights
 from dray.views import Role, User
 
 

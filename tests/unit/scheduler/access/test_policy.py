@@ -12,11 +12,9 @@ from dray.convert.errors import error_to_proto
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.model import Confinement, Mount, MountKind, ProjectSpec, Security, ServiceKey, VolumeSpec
 from dray.names import RequestId
-from dray.scheduler.access.core.lost_rights import has_lost_rights
-from dray.scheduler.access.core.permissions import may_change
-from dray.scheduler.access.core.policy.enforcement import TenantPolicy
+from dray.scheduler.access.core.permissions import has_lost_rights, may_change
+from dray.scheduler.access.core.policy.enforcement import TenantPolicy, refuse_unmet_needs
 from dray.scheduler.access.core.policy.fields import Need, find_needs
-from dray.scheduler.access.core.policy.refusals import refuse_unmet_needs
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.core.runs import run_service

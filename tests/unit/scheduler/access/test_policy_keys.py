@@ -12,8 +12,8 @@ import pytest
 from dray.access.allowances import FLAG_ITEMS, VALUE_ITEMS, check_allowances
 from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE, SupportStatus
 from dray.model import Logging, ProjectSpec
+from dray.scheduler.access.core.policy.enforcement import list_unmet_needs
 from dray.scheduler.access.core.policy.fields import RULES_BY_CLASS, Need, find_needs
-from dray.scheduler.access.core.policy.refusals import list_unmet_needs
 from dray.views import Role, User
 from tests.compose_views import a_config, project_of
 from tests.unit.dray.compose.treatment import test_effects as runtime

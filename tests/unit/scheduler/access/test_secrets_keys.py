@@ -18,7 +18,7 @@ from dray.scheduler.access.core.secrets_keys import (
     values_with_old_key,
 )
 from dray.scheduler.commands.core.draft import WriteContext
-from dray.scheduler.features.credentials.core.secrets_keys import retire_old_keys, rotate_key
+from dray.scheduler.features.credentials.core.rotation import retire_old_keys, rotate_key
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
 from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer, key_number
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -17,7 +17,7 @@ from dray.scheduler.access.core.etcd_ca_rotation import (
     managers_on_old_ca,
 )
 from dray.scheduler.commands.core.draft import WriteContext
-from dray.scheduler.features.credentials.core import ca_rotation
+from dray.scheduler.features.credentials.core import rotation
 from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -50,7 +50,7 @@ def stored(*held: EtcdTlsState | None) -> Snapshot:
 
 def replaced(snapshot: Snapshot) -> Snapshot:
     """Return the cluster with a new authority of both kinds."""
-    return ca_rotation.add_signing_ca(snapshot, OF_CLUSTER, NEW, CALL).snapshot_after
+    return rotation.add_signing_ca(snapshot, OF_CLUSTER, NEW, CALL).snapshot_after
 
 
 def saying(snapshot: Snapshot, *held: EtcdTlsState) -> Snapshot:
@@ -67,15 +67,13 @@ def test_the_old_one_goes_when_every_manager_shows_the_new_one() -> None:
     assert managers_on_old_ca(made) == ADDRESSES
     late = saying(made, new, old, new)
     with pytest.raises(FailedPrecondition, match=ADDRESSES[1]):
-        ca_rotation.retire_old_cas(late, {}, CALL, caller="", force=False)
+        rotation.retire_old_cas(late, {}, CALL, caller="", force=False)
     ready = saying(made, new, new, new)
     assert managers_on_old_ca(ready) == ()
     with pytest.raises(FailedPrecondition, match=r"192\.0\.2\.9:7404"):
-        ca_rotation.retire_old_cas(
-            ready, {}, CALL, caller="", away=("192.0.2.9:7404",), force=False
-        )
+        rotation.retire_old_cas(ready, {}, CALL, caller="", away=("192.0.2.9:7404",), force=False)
     for snapshot in (ready, late):
-        last = ca_rotation.retire_old_cas(snapshot, {}, CALL, caller="", force=True).snapshot_after
+        last = rotation.retire_old_cas(snapshot, {}, CALL, caller="", force=True).snapshot_after
         assert last.authority == AuthorityRecord((OF_CLUSTER,), (NEW,))
 
 
@@ -84,7 +82,7 @@ def test_servers_start_again_one_after_the_other() -> None:
     old, new = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(old, old, old))
     assert not any(is_next_to_restart(made, each) for each in IDS)
-    last = ca_rotation.retire_old_cas(made, {}, CALL, caller="", force=False).snapshot_after
+    last = rotation.retire_old_cas(made, {}, CALL, caller="", force=False).snapshot_after
 
     def turns(*held: EtcdTlsState) -> list[bool]:
         return [is_next_to_restart(saying(last, *held), each) for each in IDS]
@@ -98,7 +96,7 @@ def test_servers_start_again_one_after_the_other() -> None:
 
 def test_older_releases_keep_the_authority_of_etcd() -> None:
     """That of machines and people is replaced all the same, and the reply names them."""
-    draft = ca_rotation.add_signing_ca(
+    draft = rotation.add_signing_ca(
         stored(EtcdTlsState(OLD_ID, (OLD_ID,)), None), OF_CLUSTER, NEW, CALL
     )
     assert draft.snapshot_after.authority == AuthorityRecord((OF_CLUSTER, OF_CLUSTER), (OLD,))
@@ -109,14 +107,14 @@ def test_the_next_one_waits_for_servers_that_still_forget_the_last() -> None:
     """What it signs is endorsed by stored ones alone, and such a server trusts none of them."""
     waiting, done = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(waiting, waiting, waiting))
-    last = ca_rotation.retire_old_cas(made, {}, CALL, caller="", force=True).snapshot_after
+    last = rotation.retire_old_cas(made, {}, CALL, caller="", force=True).snapshot_after
     newest = SigningKey(CertificateAuthority.new(0.0).pem)
     for held, hindered in (
         ((waiting, waiting, waiting), ADDRESSES),
         ((done, waiting, done), ADDRESSES[1:2]),
         ((done, done, done), ()),
     ):
-        draft = ca_rotation.add_signing_ca(saying(last, *held), OF_CLUSTER, newest, CALL)
+        draft = rotation.add_signing_ca(saying(last, *held), OF_CLUSTER, newest, CALL)
         assert draft.reply.managers == hindered
         assert draft.snapshot_after.authority is not None
         assert draft.snapshot_after.authority.store == ((NEW,) if hindered else (newest, NEW))

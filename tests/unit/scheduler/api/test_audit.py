@@ -3,7 +3,7 @@
 import pytest
 
 from dray.api.v1 import cluster_pb2
-from dray.scheduler.api.audit import extract_request_fields
+from dray.scheduler.api.authorization import extract_request_fields
 
 
 def test_a_users_new_rights_are_named():

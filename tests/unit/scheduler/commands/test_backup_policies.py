@@ -11,7 +11,7 @@ from dray.deploy.selection import select_services
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.model import BackupPolicy, Hook, ProjectSpec, ServiceKey
 from dray.scheduler.commands.core import projects
-from dray.scheduler.commands.core.project_revert import revert_project
+from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.sync.core.drift import find_drift, record_service
 from dray.views import ChangeKind
 from tests.unit.dray.compose.test_export import load_project

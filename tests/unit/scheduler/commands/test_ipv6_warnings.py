@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dray.model import ClusterRecord, NetworkSpec, ProjectSpec
 from dray.names import ClusterId
-from dray.scheduler.commands.core.rules.ipv6 import list_ipv6_warnings
+from dray.scheduler.commands.core.rules.checks import list_ipv6_warnings
 
 
 def test_the_warning_names_the_key():

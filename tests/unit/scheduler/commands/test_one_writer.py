@@ -9,7 +9,7 @@ import pytest
 from dray.compose.checks.databases import identify_server
 from dray.errors import FailedPrecondition
 from dray.model import ServiceKey
-from dray.scheduler.commands.core.rules.renamed_volumes import list_empty_volume_warnings
+from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.core.rules.writers import check_database_servers, check_orphan_takeover
 from dray.scheduler.features.volumes.core.problems import list_server_symptoms
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin

@@ -24,7 +24,7 @@ from dray.model import (
 from dray.names import RequestId
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.draft import WriteContext
-from dray.scheduler.commands.core.project_revert import revert_project
+from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.volumes.core.moves import move_volume
 from dray.scheduler.state.core.ingress.routes import required_certificates, select_served_keys
 from dray.scheduler.store.core.records import IngressKey, VolumePin

@@ -10,7 +10,7 @@ from dray.cluster.revisions import build_rollback_spec
 from dray.deploy.selection import select_services
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.model import ServiceKey
-from dray.scheduler.commands.core.project_revert import revert_project
+from dray.scheduler.commands.core.releases import revert_project
 from dray.views import ChangeKind
 from tests.unit.dray.compose.project.test_replication import COPIES, EVERY, LOSS, build_file
 from tests.unit.dray.compose.test_export import load_project

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dray.model import EnvVar, StoreRevision
 from dray.names import RequestId
-from dray.scheduler.leader.cleanup import UNUSED_KEY_RETENTION_S, GarbageTracker
+from dray.scheduler.leader.store_maintenance import UNUSED_KEY_RETENTION_S, GarbageTracker
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.records import PendingRecord
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dray.model import StoreRevision
-from dray.scheduler.leader.compaction import (
+from dray.scheduler.leader.store_maintenance import (
     COMPACT_AFTER_GROWTH_BYTES,
     COMPACTION_INTERVAL_S,
     HISTORY_RETENTION_MIN_S,

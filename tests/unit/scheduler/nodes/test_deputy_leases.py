@@ -9,8 +9,11 @@ import pytest
 from dray.clock import ManualClock
 from dray.cluster.node_messages import GRANT_S, GrantClaim, GrantRequest
 from dray.errors import Unavailable
-from dray.scheduler.nodes.deputy_leases import list_deputy_leases, renew_as_deputy
-from dray.scheduler.nodes.lease_granter import SingletonLeaseGranter
+from dray.scheduler.nodes.lease_granter import (
+    SingletonLeaseGranter,
+    list_deputy_leases,
+    renew_as_deputy,
+)
 from dray.scheduler.store.core.keys import LEADER_KEY
 from dray.scheduler.store.core.snapshot import Leader
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn

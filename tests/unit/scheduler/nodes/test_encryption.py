@@ -19,8 +19,8 @@ from dray.model import (
 )
 from dray.names import RequestId
 from dray.scheduler.commands.core.draft import WriteContext
-from dray.scheduler.commands.core.rules.encryption import check_encrypted_networks
-from dray.scheduler.features.cluster.core.network_encryption import set_network_encryption
+from dray.scheduler.commands.core.rules.checks import check_encrypted_networks
+from dray.scheduler.features.cluster.core.cluster_settings import set_network_encryption
 from dray.scheduler.nodes.core.encryption import (
     ENCRYPTION_WIRE_MINOR,
     KEY_LIFETIME_S,

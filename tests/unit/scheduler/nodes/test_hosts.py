@@ -6,7 +6,7 @@ import pytest
 
 from dray.cluster.node_messages import Goodbye, GoodbyeKind, NodeVolume, VolumeReport
 from dray.model import NodeCondition, ReachKind, SlotKey
-from dray.scheduler.nodes.core.hosts import list_probing_peers
+from dray.scheduler.nodes.core.conditions import list_probing_peers
 from dray.scheduler.nodes.core.sessions import RoundNeeded, StreamClosed
 from tests.builders import node_id
 from tests.unit.scheduler.nodes.test_sessions import Term, settled

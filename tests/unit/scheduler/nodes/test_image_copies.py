@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from dray.errors import NotFound, Unavailable, Unimplemented
-from dray.scheduler.nodes import image_copies
-from dray.scheduler.nodes.image_copies import ImageCopier
+from dray.scheduler.nodes import images
+from dray.scheduler.nodes.images import ImageCopier
 from dray.views import ImageLookup
 from tests.builders import node_id
 
@@ -52,7 +52,7 @@ async def test_only_a_missing_image_is_final() -> None:
 
 async def test_a_source_that_stalls_is_asked_last_the_next_time(monkeypatch) -> None:
     """Empty pieces, which only show progress, are not passed on."""
-    monkeypatch.setattr(image_copies, "STALL_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(images, "STALL_TIMEOUT_S", 0.0)
 
     @contextlib.asynccontextmanager
     async def open_relay(node, request):

@@ -23,8 +23,8 @@ from dray.model import (
 )
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.confirmations import CONFIRMATION_TIMEOUT_S
 from dray.scheduler.state.core.interfaces import LeaderState
-from dray.scheduler.state.core.port_status import CONFIRMATION_TIMEOUT_S
 from tests.builders import (
     a_key,
     a_node,

@@ -17,9 +17,9 @@ from dray.model import (
 from dray.scheduler.features.projects.core.problems import list_service_symptoms
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.routes import digest_routes, ingress_targets
 from dray.scheduler.state.core.interfaces import LeaderState
-from dray.scheduler.state.core.unconfirmed_routes import describe_unconfirmed_routes
 from dray.scheduler.store.core.records import IngressKey
 from tests.builders import (
     a_key,

@@ -16,12 +16,14 @@ from dray.errors import (
     ResourceExhausted,
 )
 from dray.model import StoreRevision
-from dray.scheduler.store.etcd.errors import FailureKind, classify_failure, refusal_error
 from dray.scheduler.store.etcd.messages import (
+    FailureKind,
     build_txn_request,
     build_watch_request,
+    classify_failure,
     prefix_end,
     range_of_prefix,
+    refusal_error,
     to_change,
     to_item,
     to_store_member,

@@ -16,7 +16,7 @@ from dray.errors import InvalidRequest, NotFound
 from dray.model import ClusterRecord
 from dray.restic.selection import select_snapshot
 from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
-from dray.scheduler.store.core.backup_records import BackupStatus
+from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import Backup, BackupSelection
 
 __all__ = [

@@ -1,20 +1,26 @@
-"""Decides when a recurring operation is due, and records its results."""
+"""Decides when a recurring operation is due and may start, and records its results."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Final
 
+from dray.names import NodeId
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.views import RunHistory
-
-__all__ = ["is_due", "is_overdue", "record_failure"]
 
 PROBLEM_CHARS_MAX: Final = 1_000
 RETRY_DELAYS_S: Final = (60.0, 300.0, 900.0, 3_600.0)  # then hourly; each try may pause a database
 OVERDUE_DELAY_MIN_S: Final = 300.0
 OVERDUE_DELAY_MAX_S: Final = 6 * 3_600.0
 _CLOCK_SKEW_MAX_S: Final = 300.0
+
+RUNS_PER_NODE_MAX: Final = 1
+RUNS_PER_TARGET_MAX: Final = 4
+SLOW_AFTER_S: Final = 30.0  # then a run counts against the limits above only for its own project
+ALL_RUNS_PER_NODE_MAX: Final = 16  # with slow ones; each has a restic process and a relay
 
 
 def is_due(
@@ -61,3 +67,35 @@ def record_failure(history: RunHistory, problem: str, now_unix_s: float) -> RunH
     """Return a history after a failed run."""
     failures = history.failures + 1
     return RunHistory(history.succeeded_unix_s, now_unix_s, failures, problem[:PROBLEM_CHARS_MAX])
+
+
+@dataclass(frozen=True, slots=True)
+class RunSlot:
+    """The resources of a scheduled run.
+
+    Attributes:
+        project: Its project; empty: it saves the cluster's state.
+        target: Its backup target.
+        node_id: The node of its volume; None: it saves the cluster's state.
+        age_s: How long it has run.
+    """
+
+    project: str
+    target: str
+    node_id: NodeId | None
+    age_s: float = 0.0
+
+
+def is_slow(run: RunSlot) -> bool:
+    """Return whether a run has lasted so long that other projects no longer wait for it."""
+    return run.age_s >= SLOW_AFTER_S
+
+
+def may_start(run: RunSlot, running: Collection[RunSlot]) -> bool:
+    """Return whether a run's node and target have capacity for it."""
+    counted = [other for other in running if other.project == run.project or not is_slow(other)]
+    return (
+        sum(other.node_id == run.node_id for other in counted) < RUNS_PER_NODE_MAX
+        and sum(other.target == run.target for other in counted) < RUNS_PER_TARGET_MAX
+        and sum(other.node_id == run.node_id for other in running) < ALL_RUNS_PER_NODE_MAX
+    )

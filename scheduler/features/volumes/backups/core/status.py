@@ -9,9 +9,9 @@ from dataclasses import replace
 from dray.model import EventKind, EventLevel, ProjectSpec
 from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
-from dray.scheduler.store.core.backup_records import BackupStatus
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import BackupTarget, ProtectedVolume, RunHistory, TransferProgress
 
 __all__ = [

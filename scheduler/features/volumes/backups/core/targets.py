@@ -20,10 +20,10 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revisi
 from dray.scheduler.features.volumes.backups.core.volumes import list_policy_volumes
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.state.core.lookup import find_node
-from dray.scheduler.store.core.backup_records import BackupTargetRecord
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import backup_target_key
 from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put
 from dray.views import (
     BackupCredentials,

@@ -24,8 +24,7 @@ from dray.model import (
     ServiceModeKind,
     VolumeSpec,
 )
-from dray.scheduler.features.alerts.core.relapses import RelapseWatch
-from dray.scheduler.features.alerts.core.tracking import ProblemTracker
+from dray.scheduler.features.alerts.core.tracking import ProblemTracker, RelapseWatch
 from dray.scheduler.features.alerts.loop import list_symptoms
 from dray.scheduler.features.volumes.core import problems
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
@@ -33,7 +32,6 @@ from dray.scheduler.server import FEATURES
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.alert_records import ProblemLog
-from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.records import (
     CronVerdict,
     NodeVerdict,
@@ -43,8 +41,12 @@ from dray.scheduler.store.core.records import (
     SyncRecord,
     VolumePin,
 )
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import (
+    BackupStatus,
+    BackupTargetRecord,
+    VolumeReplication,
+)
 from dray.views import BackupTargetSpec, EtcdStatus, RolloutState, RunHistory, SyncSpec
 from tests.builders import (
     a_key,

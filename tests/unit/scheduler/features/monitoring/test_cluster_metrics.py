@@ -23,18 +23,18 @@ from dray.model import (
     ServiceModeKind,
     VolumeSpec,
 )
-from dray.scheduler.features.monitoring.core.access import check_may_read_metrics
 from dray.scheduler.features.monitoring.core.cluster_metrics import METRICS, list_cluster_samples
 from dray.scheduler.features.monitoring.core.discovery import (
+    check_may_read_metrics,
     list_node_targets,
     list_service_targets,
 )
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
-from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.records import ProjectRecord, RunVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.views import BackupTargetSpec, Problem, Role, RunHistory, User
 from tests.builders import (
     a_key,

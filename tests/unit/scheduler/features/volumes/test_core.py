@@ -20,7 +20,6 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.scheduler.features.volumes.backups.core.restore_plan import build_restored_pin
-from dray.scheduler.features.volumes.core.cleanup import UNKNOWN_REPLICA_TTL_S, plan_cleanup
 from dray.scheduler.features.volumes.core.health import (
     GroupHealth,
     describe_problem_change,
@@ -29,15 +28,19 @@ from dray.scheduler.features.volumes.core.health import (
 from dray.scheduler.features.volumes.core.holders import choose_holders
 from dray.scheduler.features.volumes.core.leases import choose_witnesses
 from dray.scheduler.features.volumes.core.promotion import choose_takeover
-from dray.scheduler.features.volumes.core.snapshots import find_replica
+from dray.scheduler.features.volumes.core.snapshots import (
+    UNKNOWN_REPLICA_TTL_S,
+    find_replica,
+    plan_cleanup,
+)
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, reconcile
 from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.planning.replication.drains import list_drain_moves, list_movable_volumes
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeReplication
 from tests import builders
 from tests.builders import a_node, a_record, a_slot, a_task, an_info, node_id, reserving
 

@@ -16,14 +16,15 @@ from dray.model import (
     ServiceKey,
 )
 from dray.scheduler.commands.core.draft import Draft
-from dray.scheduler.features.volumes.core import conversions, intents, operations
+from dray.scheduler.features.volumes.core import intents, operations
+from dray.scheduler.features.volumes.core import intents as conversions
 from dray.scheduler.features.volumes.core.facts import gather_facts
 from dray.scheduler.features.volumes.core.failures import record_failure
 from dray.scheduler.features.volumes.core.operations import Abort, Facts, Kind, Postponed, Step
 from dray.scheduler.features.volumes.core.problems import list_operation_symptoms
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict, VolumeCopy
-from dray.scheduler.store.core.replication_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.views import Problem, RolloutState
 from tests.builders import a_slot, a_snapshot, a_task
 from tests.unit.scheduler.features.volumes.test_core import NOW_S, cluster, service

@@ -19,10 +19,13 @@ from dray.scheduler.features.volumes.core.operations import (
     VolumeBusy,
     Wait,
 )
-from dray.scheduler.store.core.operation_records import OperationError, VolumeOperation
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import (
+    OperationError,
+    VolumeOperation,
+    VolumeReplication,
+)
 from tests.builders import node_id
 from tests.unit.scheduler.features.volumes.test_core import cluster, service
 

@@ -25,10 +25,9 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.reconcile.actions import StopTask
 from dray.scheduler.planning.replication.groups import lineage_of, list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import RolloutState
 from tests.builders import CountingIds, a_node, a_snapshot, a_task, an_info, node_id, task_id
 from tests.unit.dray.compose.test_export import load_project

@@ -34,9 +34,9 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.scheduler.features.volumes.core import promotion, snapshots
-from dray.scheduler.features.volumes.core.cleanup import plan_cleanup
 from dray.scheduler.features.volumes.core.holders import choose_holders
 from dray.scheduler.features.volumes.core.promotion import Takeover
+from dray.scheduler.features.volumes.core.snapshots import plan_cleanup
 from dray.scheduler.planning.replication.drains import (
     explain_anonymous_data,
     list_drain_moves,
@@ -50,8 +50,8 @@ from dray.scheduler.planning.replication.groups import (
 )
 from dray.scheduler.planning.replication.remains import with_remains
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
-from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeReplication
 from dray.views import PlannedAction, PlannedActionKind
 from tests.builders import a_slot, a_task, node_id, reserving
 from tests.unit.scheduler.features.volumes.test_core import LINEAGE, NOW_S, cluster, service

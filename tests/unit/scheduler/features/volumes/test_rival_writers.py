@@ -26,9 +26,9 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.scheduler.commands.core.rules import writers
-from dray.scheduler.commands.core.rules.renamed_volumes import list_empty_volume_warnings
+from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.features.volumes.core.problems import list_server_symptoms
-from dray.scheduler.nodes.core.hosts import HostStatus, judge_host, list_probing_peers
+from dray.scheduler.nodes.core.conditions import HostStatus, judge_host, list_probing_peers
 from dray.scheduler.planning.reconcile import MoveTask
 from dray.scheduler.planning.reconcile.data import users
 from dray.scheduler.planning.reconcile.data.database_servers import list_server_conflicts

@@ -14,7 +14,7 @@ from dray.scheduler.features.volumes.core.health import GroupHealth, HolderHealt
 from dray.scheduler.features.volumes.rounds import find_due_time, run_round
 from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.replication_records import VolumeReplication
+from dray.scheduler.store.core.volume_records import VolumeReplication
 from tests.builders import node_id
 
 PIN = VolumePin("shop", "shop_data", node_id(1), replication=VolumeReplication(is_pooled=True))

@@ -17,12 +17,15 @@ from dray.scheduler.features.volumes.core import forks, moves, recovery, release
 from dray.scheduler.features.volumes.core.mounts import with_running_operation
 from dray.scheduler.features.volumes.core.operations import Kind, Step, VolumeBusy
 from dray.scheduler.planning.replication.groups import lineage_of, list_groups
-from dray.scheduler.store.core.backup_records import BackupStatus
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, volume_key
 from dray.scheduler.store.core.records import VolumeCopy, VolumePin
-from dray.scheduler.store.core.replication_records import ReplicaPromotion, VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import (
+    BackupStatus,
+    ReplicaPromotion,
+    VolumeReplication,
+)
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import RecoverVolumeResponse, RunHistory, StoredVolume
 from tests.builders import a_record, a_service, a_task, node_id

@@ -8,7 +8,7 @@ from typing import cast
 from dray.clock import ManualClock
 from dray.model import Epoch, ReachKind, StoreRevision, WitnessEvidence
 from dray.scheduler.leader.election.driver import Election
-from dray.scheduler.leader.election.witnesses import REPORT_WINDOW_S, LeaderHostFailureDetector
+from dray.scheduler.leader.election.prober import REPORT_WINDOW_S, LeaderHostFailureDetector
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.mirror import StoreCache
 from tests.builders import node_id

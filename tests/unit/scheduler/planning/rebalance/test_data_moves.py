@@ -26,8 +26,8 @@ from dray.scheduler.store.core.records import (
     RebalancingRecord,
     VolumePin,
 )
-from dray.scheduler.store.core.replication_records import VolumeReplication
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeReplication
 from tests.builders import (
     a_container,
     a_node,

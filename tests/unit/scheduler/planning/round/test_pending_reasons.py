@@ -21,9 +21,9 @@ from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.round.events import node_condition_events, pending_reasons_and_events
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.state.core.refusals import node_refusals
-from dray.scheduler.store.core.backup_records import BackupStatus
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import RunHistory
 from tests.builders import EPOCH, GIB, a_container, a_group, a_record, a_service, node_id
 from tests.unit.scheduler.planning.round.test_plan import Leader, asking

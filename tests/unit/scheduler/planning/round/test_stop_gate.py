@@ -26,9 +26,9 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
-from dray.scheduler.store.core.operation_records import VolumeOperation
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import RolloutState
 from tests.builders import (
     EPOCH,

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.scheduler.features.volumes.backups.core.admission import RunSlot, may_start
-from dray.scheduler.features.volumes.backups.core.history import is_overdue
+from dray.scheduler.features.volumes.backups.core.history import RunSlot, is_overdue, may_start
 from dray.scheduler.planning.jobs.schedule import Schedule
 
 BANK = RunSlot("bank", "s3", "n1")

@@ -17,9 +17,9 @@ from dray.scheduler.features.volumes.backups.core import catalog
 from dray.scheduler.features.volumes.backups.core.history import is_due, record_failure
 from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
 from dray.scheduler.planning.jobs.schedule import Schedule
-from dray.scheduler.store.core.backup_records import BackupStatus
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import Backup, BackupSelection, RunHistory
 from tests.builders import an_id, node_id
 

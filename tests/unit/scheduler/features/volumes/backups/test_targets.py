@@ -17,11 +17,11 @@ from dray.errors import (
 from dray.model import BackupPolicy, EventKind, EventLevel, ProjectSpec, VolumeSpec
 from dray.scheduler.features.volumes.backups.core import history, status, targets
 from dray.scheduler.planning.jobs.schedule import Schedule
-from dray.scheduler.store.core.backup_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import backup_target_key
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put
 from dray.views import (
     BackupCredentials,

@@ -1,6 +1,7 @@
-"""Undoes the last apply of a project, as one partial apply of what that replaced.
+"""Drafts the writes that promote a release, or undo a project's last apply.
 
-Services, configs, networks and volume definitions go back; services that it created are removed.
+An undo is one partial apply of what the last one replaced. Services, configs, networks and volume
+definitions go back; services that it created are removed.
 Secrets keep their values, because the old ones may be revoked, and volumes keep their data.
 Backup policies go back too, but one that it added stays, and `keep` is never lowered.
 Volumes keep their `copies` and `every`.
@@ -8,6 +9,7 @@ Volumes keep their `copies` and `every`.
 
 from __future__ import annotations
 
+import dataclasses
 from dataclasses import replace
 
 from dray.cluster.revisions import build_rollback_spec, may_have_served_traffic
@@ -22,15 +24,25 @@ from dray.model import (
     VolumeLoss,
 )
 from dray.names import check_project_name
-from dray.scheduler.commands.core.draft import Draft, WriteContext
+from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
 from dray.scheduler.commands.core.rules.replication import with_current_replication
-from dray.scheduler.state.core.lookup import find_project, revisions_of
-from dray.scheduler.store.core.records import ServiceUndo
+from dray.scheduler.commands.core.transaction import ServiceEdit, project_draft
+from dray.scheduler.state.core.lookup import (
+    find_project,
+    find_service,
+    refuse_if_unreadable,
+    revisions_of,
+)
+from dray.scheduler.store.core.records import Promotion, ServiceUndo
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import ChangeKind, RevertProjectResponse, ServiceChange
-
-__all__ = ["revert_project"]
+from dray.views import (
+    ChangeKind,
+    PromoteServiceResponse,
+    RevertProjectResponse,
+    RolloutState,
+    ServiceChange,
+)
 
 
 def revert_project(snapshot: Snapshot, project: str, call: WriteContext) -> Draft:
@@ -128,3 +140,37 @@ def _reverted_spec(snapshot: Snapshot, entry: ServiceUndo, target: ServiceRecord
     spec, mode = build_rollback_spec(target.spec, newest.spec), newest.spec.mode
     keeps_replicas = mode.replicas != entry.replicas or spec.is_stopped
     return spec.scaled(mode.replicas) if keeps_replicas and spec.mode.kind is mode.kind else spec
+
+
+def promote_service(snapshot: Snapshot, project: str, service: str, call: WriteContext) -> Draft:
+    """Ask the leader to promote an update past its current step.
+
+    Raises:
+        DrayError: The service does not exist, has another revision than `call.if_revision`, or no
+            canary update of it is in progress.
+    """
+    refuse_if_unreadable(snapshot, project=project)
+    record, newest = find_project(snapshot, project), find_service(snapshot, project, service)
+    check_revision(f"service {project}/{service}", call.if_revision, newest.revision)
+    rollout = snapshot.rollouts.get(ServiceKey(project, service))
+    if (
+        rollout is None
+        or rollout.state is not RolloutState.RUNNING
+        or rollout.canary is None
+        or not rollout.canary.step
+        or rollout.to_revision != newest.revision
+    ):
+        raise FailedPrecondition(
+            f"{project}/{service} has no canary or blue-green update in progress",
+            hint=f"`dray history {project}/{service}` shows which revision runs",
+        )
+    promotion = Promotion(service, rollout.to_revision, rollout.canary.step)
+    others = (entry for entry in record.promotions if entry.service != service)
+    promotions = tuple(sorted((*others, promotion), key=lambda entry: entry.service))
+    return project_draft(
+        snapshot,
+        dataclasses.replace(call, if_revision=None),
+        dataclasses.replace(record, promotions=promotions),
+        {service: ServiceEdit(ChangeKind.UPDATED)},
+        lambda _, changes: PromoteServiceResponse(service=changes[0]),
+    )

@@ -1,23 +1,27 @@
-"""Finds the dependency that a service waits for in vain."""
+"""Explains what holds work up: a dead dependency, a job's stuck run, or a drain's last tasks."""
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
 from dray.model import (
     JOB_KINDS,
+    ONLY_BY_HAND,
+    Availability,
     Dependency,
     DependencyCondition,
     Health,
     ServiceKey,
     ServiceRecord,
 )
+from dray.names import NodeId
 from dray.scheduler.planning.reconcile.limits.dependencies import WAIT_PREFIX
+from dray.scheduler.planning.reconcile.run_progress import START_GRACE_S, is_run_outdated
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState, SlotState, Task
-
-__all__ = ["describe_dead_dependency"]
 
 
 class _State(Protocol):
@@ -93,3 +97,74 @@ def _has_completed(task: Task, record: ServiceRecord) -> bool:
 def _runs_unchecked(task: Task) -> bool:
     report = task.observed
     return task.state is SlotState.RUNNING and report is not None and report.health is Health.NONE
+
+
+def drain_blockers(
+    snapshot: Snapshot, memory: LeaderState | None, tasks: Iterable[Task]
+) -> list[str]:
+    """Return one sentence for each drained node that tasks of a service cannot leave.
+
+    Args:
+        snapshot: What is stored.
+        memory: What the leader knows; None: the reasons are unknown.
+        tasks: The tasks of the service.
+    """
+    if memory is None:
+        return []
+    drained = {
+        node_id
+        for node_id, record in snapshot.nodes.items()
+        if record.availability is Availability.DRAIN
+    }
+    if not drained:
+        return []
+    cause: dict[NodeId, str] = {}
+    counts: Counter[NodeId] = Counter()
+    for task in tasks:
+        if task.node_id not in drained or task.state is SlotState.STOPPING or task.node_id is None:
+            continue
+        service = f"{task.slot.project}/{task.slot.service}"
+        if reason := memory.pending_reasons.get(task.slot):
+            reason = "there is no other node" if len(snapshot.nodes) == 1 else reason
+            cause.setdefault(task.node_id, f", until another node can take them: {reason}")
+        elif note := memory.planning_notes.get(service):
+            cause.setdefault(task.node_id, f": {note}")
+        else:
+            continue
+        counts[task.node_id] += 1
+    return [
+        f"{'1 task stays' if count == 1 else f'{count} tasks stay'} on "
+        f"{snapshot.nodes[node_id].name}, which is drained{cause[node_id]}"
+        for node_id, count in sorted(counts.items())
+    ]
+
+
+def describe_stuck_runs(
+    snapshot: Snapshot,
+    job: ServiceRecord,
+    tasks_of: Callable[[ServiceKey], list[Task]],
+    now_unix_s: float,
+) -> Iterator[str]:
+    """Yield a problem for each run of a scheduled job that has no working container."""
+    if job.spec.dray.schedule in ("", ONLY_BY_HAND):
+        return
+    for key, record in snapshot.services.items():
+        run = record.spec.dray.run
+        if run is None or run.stopped or (key.project, run.job) != (job.project, job.spec.name):
+            continue
+        tasks = tasks_of(key)
+        if any(task.state is SlotState.RUNNING for task in tasks):
+            continue
+        is_late = now_unix_s >= record.created_unix_s + START_GRACE_S
+        reason = next((task.reason for task in tasks if _is_stuck(task, is_late=is_late)), "")
+        if reason:
+            remedy = f"`dray stop {key.project}/{key.service}` stops it"
+            if is_run_outdated(record, job):
+                remedy = "the next scheduled run replaces it"
+            yield f"run {run.number} is stuck: {reason}; {remedy}"
+
+
+def _is_stuck(task: Task, *, is_late: bool) -> bool:
+    if task.observed is not None and task.observed.next_attempt_unix_s:
+        return True
+    return is_late and task.state in (SlotState.PENDING, SlotState.STARTING)

@@ -1,8 +1,9 @@
-"""Builds warnings for running tasks: crash loops, unsuitable nodes and stale node reports."""
+"""Describes nodes' conditions, and warns of crash loops, unsuitable nodes and stale reports."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from dray.cluster.crash_loops import is_looping, required_stable_uptime_s
 from dray.model import (
@@ -16,12 +17,13 @@ from dray.model import (
 from dray.scheduler.planning.placement.constraints.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile import NodeObservation
 
-__all__ = ["CRASH_LOOP_WARNING", "crash_warning", "stale_reports_reason", "unsuitable_node_warning"]
-
 CRASH_LOOP_WARNING = "it keeps crashing"
 _CLEAN_EXIT_LOOP_WARNING = (
     'it exits with code 0 and is restarted; if it should run once, write restart: "no"'
 )
+
+_CONNECTED_CONDITIONS: Final = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
+_TIME_UNITS: Final = (("d", 86_400), ("h", 3_600), ("min", 60))
 
 
 def stale_reports_reason(name: str, observation: NodeObservation) -> str:
@@ -62,3 +64,37 @@ def crash_warning(
         return _CLEAN_EXIT_LOOP_WARNING
     head = CRASH_LOOP_WARNING if is_loop else "it was restarted a moment ago"
     return f"{head}: {last.reason}" if last is not None and last.reason else head
+
+
+def describe_condition(name: str, condition: NodeCondition) -> str:
+    """Return a sentence such as "node host1 is down"."""
+    if condition is NodeCondition.AGENT_DOWN:  # also during a reboot, which stops containers
+        return f"the dray daemon on {name} is not running; its containers may still be"
+    if condition is NodeCondition.UNKNOWN:
+        return f"node {name} is not connected to the leader"
+    return f"node {name} is {condition.name.lower()}"
+
+
+def describe_disconnected_node(
+    name: str, condition: NodeCondition, disconnected_for_s: float | None
+) -> str:
+    """Return why the leader cannot send to a node: "node host1 is down (last seen 4 min ago)".
+
+    Args:
+        name: The node's name.
+        condition: Its condition, which lags up to one tick behind the loss of its stream.
+        disconnected_for_s: The time since its stream was lost; None: it had none in this term.
+    """
+    if condition in _CONNECTED_CONDITIONS:
+        condition = NodeCondition.UNKNOWN
+    text = describe_condition(name, condition)
+    if disconnected_for_s is None:
+        return text
+    return f"{text} (last seen {_format_age(disconnected_for_s)} ago)"
+
+
+def _format_age(age_s: float) -> str:
+    for unit, unit_s in _TIME_UNITS:
+        if age_s >= unit_s:
+            return f"{int(age_s // unit_s)} {unit}"
+    return f"{int(age_s)} s"

@@ -1,25 +1,38 @@
-"""Relays an image from a node that has it to a node that needs it."""
+"""Brings images to a node: has it pull them, or relays them from a node that has them."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Iterable
-from typing import Final
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from typing import Final, TypeAlias
 
-from dray.cluster.node_messages import OpenRelay
-from dray.errors import DrayError, ErrorCode, NotFound, PeerMisbehaved, Unavailable
+from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
+from dray.errors import (
+    DeadlineExceeded,
+    DrayError,
+    ErrorCode,
+    NotFound,
+    PeerMisbehaved,
+    Unavailable,
+)
+from dray.images import abbreviate_digests, registry_of
 from dray.names import NodeId
+from dray.scheduler.planning.replication.groups import ServiceImage
 from dray.scheduler.state.core.interfaces import Relay, RelayBroker
-from dray.views import ImageLookup
-
-__all__ = ["ImageCopier"]
+from dray.views import ImageFetch, ImageInfo, ImageLookup, ImageQuery
 
 CONCURRENT_COPIES_MAX: Final = 4  # at a time: every byte passes through the leader
 READ_TIMEOUT_S: Final = 300.0  # an engine packs a whole image before it sends the first byte
 STALL_TIMEOUT_S: Final = 60.0  # once bytes flow
 
 _IMAGE_MISSING_CODES: Final = (ErrorCode.NOT_FOUND, ErrorCode.UNIMPLEMENTED)
+
+PULL_TIMEOUT_S: Final = 1_800.0
+QUERY_TIMEOUT_S: Final = 10.0
+
+CredentialReader: TypeAlias = Callable[[str, str], Awaitable[bytes]]
+"""Returns a project's login for a registry; empty: it has none."""
 
 
 class ImageCopier:
@@ -124,3 +137,63 @@ class ImageCopier:
 async def _wait_for_end(relay: Relay) -> None:
     async for _ in relay.output():
         continue
+
+
+class ImagePuller:
+    """Pulls images the way that a project's tasks do."""
+
+    def __init__(self, relays: RelayBroker, read_credentials: CredentialReader) -> None:
+        """Store the dependencies."""
+        self._relays = relays
+        self._read_credentials = read_credentials
+
+    async def pull(self, node_id: NodeId, images: tuple[ServiceImage, ...]) -> str:
+        """Pull the images that a node lacks; return the first failure, or "" if it has them all."""
+        failures = []
+        for image in images:
+            try:
+                await self.pull_one(node_id, image)
+            except DrayError as error:
+                name = image.reference.partition("@")[0]
+                failures.append(f"cannot pull {name}: {abbreviate_digests(error.message)}")
+        return next(iter(failures), "")
+
+    async def pull_one(self, node_id: NodeId, image: ServiceImage) -> None:
+        """Pull an image unless the node has it.
+
+        Raises:
+            DrayError: It cannot be pulled.
+        """
+        login = await self._read_credentials(image.project, registry_of(image.reference))
+        fetch = ImageFetch(image.reference, image.platform, login)
+        request = (
+            OpenRelay(project_images=ProjectImageRequest(image.project, fetch=fetch))
+            if image.is_project_image
+            else OpenRelay(fetch_image=fetch)
+        )
+        try:
+            async with (
+                asyncio.timeout(PULL_TIMEOUT_S),
+                self._relays.open(node_id, request) as relay,
+            ):
+                async for _ in relay.output():
+                    pass
+        except TimeoutError:
+            raise DeadlineExceeded(f"it took more than {PULL_TIMEOUT_S:g} s") from None
+
+    async def find_image_id(self, node_id: NodeId, lookups: Sequence[ImageLookup]) -> str:
+        """Return the id of one of these images on a node; empty: it has none of them.
+
+        Raises:
+            DrayError: The node could not be asked.
+        """
+        request = OpenRelay(inspect_images=ImageQuery(tuple(lookups)))
+        try:
+            async with (
+                asyncio.timeout(QUERY_TIMEOUT_S),
+                self._relays.open(node_id, request) as relay,
+            ):
+                infos = [info async for info in relay.output() if isinstance(info, ImageInfo)]
+        except TimeoutError:
+            raise DeadlineExceeded(f"no response within {QUERY_TIMEOUT_S:g} s") from None
+        return next((info.image_id for info in infos if info.image_id), "")

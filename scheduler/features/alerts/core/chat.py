@@ -1,14 +1,18 @@
-"""Summarises a message that is too long for a chat service."""
+"""Fits a message to a chat service: shortens it, and keeps users' text from becoming markup."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
-__all__ = ["summarise_problems"]
-
 LINE_CHARS_MIN: Final = 80
 _FOOTER_CHARS_MAX: Final = 60
+
+# After the start of a mention, a tag, a Slack command or a link's target, and inside "://".
+_BREAKS: Final = re.compile(r"(?<=[@<\]])(?=\S)|(?<=:)(?=//)")
+# Apprise takes any "!word>" and "@word>" for a Slack mention, whatever precedes the word.
+_MENTION_END: Final = ">"
 
 
 def summarise_problems(
@@ -29,3 +33,8 @@ def summarise_problems(
     hidden = len(problems) - len(lines)
     more = f"And {hidden} more. " if hidden else ""
     return "\n".join([*lines, f"{more}`dray status` lists all problems."])
+
+
+def defuse_markup(text: str) -> str:
+    """Return a text that looks the same, but pings nobody and hides no link."""
+    return _BREAKS.sub("\u200b", text).replace(_MENTION_END, "\uff1e")

@@ -1,0 +1,184 @@
+"""Defines what the store keeps about the replicas, operations and backups of volumes."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from dray.cluster.replication import WitnessAddress, WriteLease
+from dray.names import NodeId
+from dray.views import BackupSelection, BackupTargetSpec, RunHistory
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class AnonymousPath:
+    """The path at which the containers of a service have an anonymous volume."""
+
+    project: str = ""
+    service: str = ""
+    path: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaPromotion:
+    """The record that a replica took over from an earlier copy of a volume.
+
+    Attributes:
+        generation: Of the earlier copy.
+        lineage: Of the earlier copy.
+        snapshot_id: Its snapshot that became the next copy.
+        leases: Its leases. No witness renews them, so they keep its node from writing.
+    """
+
+    generation: int = 0
+    lineage: str = ""
+    snapshot_id: str = ""
+    leases: tuple[WriteLease, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeReplication:
+    """The replication state of a volume's current copy.
+
+    Attributes:
+        is_pooled: The copy is in its node's storage pool.
+        holders: The nodes that receive its snapshots.
+        leases: The leases that its node may be enforcing, oldest first.
+        promotions: The earlier copies that it continues, oldest first, at most 16.
+        is_held: No task may use the volume; repeats its operation's hold for leaders of 8a848b55.
+        problem: Why it is less protected than it should be; empty: it is not.
+        addresses: Where the witnesses of `leases` were last seen.
+        reverting_to: The snapshot that must replace its data before any task uses it; empty: none.
+        anonymous_paths: Where its services keep files in anonymous volumes, at most 16.
+        has_host_outlived_daemon: Its node's host has responded long after its daemon, and the
+            node has not connected since.
+        conversion_error: Why its conversion failed. Until the next apply, none stops its services.
+    """
+
+    is_pooled: bool = False
+    holders: tuple[NodeId, ...] = ()
+    leases: tuple[WriteLease, ...] = ()
+    promotions: tuple[ReplicaPromotion, ...] = ()
+    is_held: bool = False
+    problem: str = ""
+    addresses: tuple[WitnessAddress, ...] = ()
+    reverting_to: str = ""
+    conversion_error: str = ""
+    anonymous_paths: tuple[AnonymousPath, ...] = ()
+    has_host_outlived_daemon: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class OperationError:
+    """Why an operation failed; `code` is a gRPC status code."""
+
+    code: int = 0
+    message: str = ""
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeOperation:
+    """An intent and its progress. The pins of all its volumes have the same record.
+
+    Kinds and steps are text, so that a pin with those of a later release stays readable.
+
+    Attributes:
+        operation_id: Its id; that of the request, if a user has asked for it.
+        kind: What is done.
+        step: What is done next; empty: it has ended.
+        is_holding: No task may use its volumes during this step.
+        by: The user who asked for it.
+        is_automatic: The leader has started it.
+        node_id: The node that gets the data.
+        label: Restore, fork: the name in commands of the volume that is written.
+        source: Restore, fork: PROJECT/VOLUME of the volume whose data is read.
+        backup: The backup target, and the backup that is read.
+        discards_old_data: Restore: the data that is replaced is not backed up.
+        snapshot_id: Move: the snapshot with the last changes.
+        has_held: It has kept tasks from its volumes.
+        resumptions: How often another leader has had to repeat this step.
+        problem: What this step waits for, or why it is retried; at the end, what was left behind.
+        is_cancelled: A user has asked to end it.
+        error: None: it has not failed.
+        kept_volumes: The volumes that have the data which it replaced, as PROJECT/KEY.
+        age_s: Recovery: the age of the replica.
+        loss_max_s: Recovery: the seconds of writes that are lost at most; None: unknown.
+        accepts_size: Backup: it is not suspect, however small it is.
+    """
+
+    operation_id: str = ""
+    kind: str = ""
+    step: str = ""
+    is_holding: bool = False
+    by: str = ""
+    is_automatic: bool = False
+    node_id: NodeId | None = None
+    label: str = ""
+    source: str = ""
+    backup: BackupSelection | None = None
+    discards_old_data: bool = False
+    snapshot_id: str = ""
+    has_held: bool = False
+    resumptions: int = 0
+    problem: str = ""
+    is_cancelled: bool = False
+    error: OperationError | None = None
+    kept_volumes: tuple[str, ...] = ()
+    age_s: float = 0.0
+    loss_max_s: float | None = None
+    accepts_size: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class BackupTargetRecord:
+    """A place for backups.
+
+    Attributes:
+        name: Its name.
+        spec: Where it is.
+        credentials: A `BackupCredentials`, encrypted.
+        sealed_by: Number of the key that encrypted them; 0: they are not encrypted.
+        created_unix_s: When it was added with this URL.
+        cluster_backups: The backups of the cluster's state.
+        expiries: The removals of old backups that also freed their space.
+    """
+
+    name: str
+    spec: BackupTargetSpec
+    credentials: bytes = field(default=b"", repr=False)
+    sealed_by: int = 0
+    created_unix_s: float = 0.0
+    cluster_backups: RunHistory = RunHistory()
+    expiries: RunHistory = RunHistory()
+
+
+@dataclass(frozen=True, slots=True)
+class BackupStatus:
+    """The results of a volume's backup policy.
+
+    Attributes:
+        project: The project.
+        volume: Docker's name of the volume, or the path of the bind mount.
+        url: The repository that the results refer to.
+        since_unix_s: When the policy first applied with that repository.
+        backups: Its backups.
+        verifications: The verifications of its backups.
+        warning: Why its last backup protects less than it seems to; empty: it does not.
+        shrinkage: Why its newest backup is suspect; empty: it is not.
+        verified_backup_id: The backup that last passed a verification; empty: none, or unknown.
+        doubted_since_unix_s: While verifications fail: when the first backup that failed one
+            began; else 0.
+        label: The name under which its backups are tagged; empty: unknown.
+    """
+
+    project: str
+    volume: str
+    url: str
+    since_unix_s: float = 0.0
+    backups: RunHistory = RunHistory()
+    verifications: RunHistory = RunHistory()
+    warning: str = ""
+    shrinkage: str = ""
+    verified_backup_id: str = ""
+    doubted_since_unix_s: float = 0.0
+    label: str = ""
