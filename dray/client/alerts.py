@@ -6,12 +6,12 @@ from typing import Final
 
 from dray import views
 from dray.api.v1 import cluster_pb2
-from dray.client.unary import UnaryCalls, Write
+from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import to_proto
 
 __all__ = ["AlertCalls"]
 
-_DEFAULT_WRITE: Final = Write()
+_APPRISE_LOAD_S: Final = 40.0  # extra timeout of the calls for which the scheduler loads Apprise
 _DEFAULT_TARGET: Final = views.AlertTarget()
 
 
@@ -23,13 +23,13 @@ class AlertCalls(UnaryCalls):
     ) -> views.ListProblemsResponse:
         """Return the bad states that last, newest first; with `with_ended`, also past ones."""
         request = cluster_pb2.ListProblemsRequest(project=project, with_ended=with_ended)
-        return await self._call_and_decode(request, views.ListProblemsResponse)
+        return await self._call(request, views.ListProblemsResponse)
 
     async def set_alert_target(
         self,
         url: str,
         target: views.AlertTarget = _DEFAULT_TARGET,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         replace: bool = False,
     ) -> views.SetAlertTargetResponse:
@@ -37,15 +37,17 @@ class AlertCalls(UnaryCalls):
         request = cluster_pb2.SetAlertTargetRequest(
             target=to_proto(target, cluster_pb2.AlertTarget), url=url, replace=replace
         )
-        return await self._call_write(request, write, views.SetAlertTargetResponse)
+        return await self._call_write(
+            request, write, views.SetAlertTargetResponse, extra_s=_APPRISE_LOAD_S
+        )
 
     async def list_alert_targets(self) -> views.ListAlertTargetsResponse:
         """Return the alert targets, without their URLs, and the silences."""
         request = cluster_pb2.ListAlertTargetsRequest()
-        return await self._call_and_decode(request, views.ListAlertTargetsResponse)
+        return await self._call(request, views.ListAlertTargetsResponse)
 
     async def remove_alert_target(
-        self, name: str, write: Write = _DEFAULT_WRITE
+        self, name: str, write: Write = DEFAULT_WRITE
     ) -> views.RemoveAlertTargetResponse:
         """Remove an alert target."""
         request = cluster_pb2.RemoveAlertTargetRequest(name=name)
@@ -54,12 +56,12 @@ class AlertCalls(UnaryCalls):
     async def test_alert_target(self, name: str) -> views.TestAlertTargetResponse:
         """Have the leader send a test message; raises unless the target accepts it."""
         request = cluster_pb2.TestAlertTargetRequest(name=name)
-        return await self._call_and_decode(request, views.TestAlertTargetResponse)
+        return await self._call(request, views.TestAlertTargetResponse, extra_s=_APPRISE_LOAD_S)
 
     async def set_silence(
         self,
         duration_s: float,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         project: str = "",
         service: str = "",

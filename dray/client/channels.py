@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import itertools
 import random
-from collections.abc import AsyncGenerator, Callable, Sequence, Set
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence, Set
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
@@ -27,15 +27,11 @@ from dray.tls import Tls, client_channel
 
 __all__ = ["DEFAULT_LIMITS", "Channels", "ClientLimits", "to_dray_error"]
 
+_V = TypeVar("_V")
 ReplyT = TypeVar("ReplyT", bound=Message)
 
 _RPC_PATH_PREFIX: Final = "/dray.api.v1.ClusterService/"
 _REPLACED_CERTIFICATES_MAX: Final = 100  # older ones have expired
-_EXTRA_TIMEOUT_S_BY_RPC: Final = {
-    "ApplyCompose": 390.0,  # to load files and pull images
-    "SetAlertTarget": 40.0,  # to load Apprise
-    "TestAlertTarget": 40.0,
-}
 _RETRY_BACKOFF: Final = Backoff(first_s=0.05, max_s=1.0)
 
 
@@ -107,7 +103,13 @@ class Channels:
         return self._hosts[self._current_index]
 
     async def unary(
-        self, method: str, request: Message, reply_type: type[ReplyT], *, is_write: bool
+        self,
+        method: str,
+        request: Message,
+        reply_type: type[ReplyT],
+        *,
+        is_write: bool,
+        extra_s: float = 0.0,
     ) -> ReplyT:
         """Make a unary call, retrying on other schedulers as needed.
 
@@ -116,12 +118,12 @@ class Channels:
             request: The request; a write carries its `request_id`.
             reply_type: Class of the reply.
             is_write: Also retry an attempt of unknown outcome; the request id makes that safe.
+            extra_s: Added to the timeout of each attempt, for a slow call.
 
         Raises:
             DrayError: It was refused, or timed out.
         """
         last_error: DrayError | None = None
-        extra_s = _EXTRA_TIMEOUT_S_BY_RPC.get(method, 0.0)
         attempt_s, duration_s = self._limits.attempt_s, self._limits.call_s
         started_s = self._clock.monotonic_s()
         tried: set[int] = set()
@@ -143,16 +145,7 @@ class Channels:
                 is_outcome_unknown = is_write and error.code is ErrorCode.DATA_LOSS
                 raise (_as_retryable(error) if is_outcome_unknown else error) from error.__cause__
 
-        try:
-            return await retry(
-                attempt,
-                clock=self._clock,
-                rng=self._rng,
-                duration_s=duration_s,
-                backoff=_RETRY_BACKOFF,
-            )
-        except (Unavailable, DeadlineExceeded) as error:
-            raise self._error_after_retries(error) from error
+        return await self._retry(attempt, duration_s)
 
     def _are_all_unreachable(self, started_s: float, tried: Set[int]) -> bool:
         """Return whether every scheduler was tried and none has ever responded."""
@@ -283,16 +276,7 @@ class Channels:
             finally:
                 call.cancel()
 
-        try:
-            return await retry(
-                attempt,
-                clock=self._clock,
-                rng=self._rng,
-                duration_s=duration_s,
-                backoff=_RETRY_BACKOFF,
-            )
-        except (Unavailable, DeadlineExceeded) as error:
-            raise self._error_after_retries(error) from error
+        return await self._retry(attempt, duration_s)
 
     def open(self, method: str, reply_type: type[ReplyT], *, is_reply_stream: bool) -> Any:
         """Open a client-streaming call to the current scheduler."""
@@ -326,6 +310,18 @@ class Channels:
         self._is_closed = True
         for channel in itertools.chain(self._channels, *self._replaced_channels):
             await channel.close()
+
+    async def _retry(self, attempt: Callable[[float], Awaitable[_V]], duration_s: float) -> _V:
+        try:
+            return await retry(
+                attempt,
+                clock=self._clock,
+                rng=self._rng,
+                duration_s=duration_s,
+                backoff=_RETRY_BACKOFF,
+            )
+        except (Unavailable, DeadlineExceeded) as error:
+            raise self._error_after_retries(error) from error
 
     def _error_after_retries(self, error: DrayError) -> DrayError:
         if self._has_any_responded:

@@ -10,21 +10,18 @@ pages, as of one store revision.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import dataclasses
-from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
 from dray import views
 from dray.api.v1 import cluster_pb2, node_pb2, spec_pb2, state_pb2, types_pb2
 from dray.client.alerts import AlertCalls
 from dray.client.large import ChunkedProjectCalls, split_into_apply_requests
-from dray.client.replicas import ReplicaCalls
-from dray.client.unary import Write
+from dray.client.unary import DEFAULT_WRITE, Write
 from dray.client.upgrades import UpgradeCalls
-from dray.convert import PAGE_ITEMS_MAX, from_proto, to_proto
-from dray.errors import DrayError, ErrorCode, InvalidCompose, ResourceExhausted
+from dray.client.volumes import VolumeCalls
+from dray.convert import PAGE_ITEMS_MAX, to_proto
+from dray.errors import InvalidCompose, ResourceExhausted
 from dray.names import TaskId, id_bytes
 
 if TYPE_CHECKING:
@@ -39,18 +36,12 @@ if TYPE_CHECKING:
         Taint,
     )
 
-__all__ = ["LIST_ITEMS_MAX", "Client", "Write"]
+__all__ = ["Client", "Write"]
 
-LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
-_LIST_ATTEMPTS_MAX: Final = 5  # attempts at a list whose revision gets compacted
-_PREFETCH_SEND_DELAY_S: Final = 0.001  # lets a request go out before decoding blocks the event loop
-_V = TypeVar("_V")
+_COMPOSE_EXTRA_TIMEOUT_S: Final = 390.0  # to load files and pull images
 
 
-_DEFAULT_WRITE: Final = Write()
-
-
-class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
+class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
     """A client of one cluster.
 
     Use it from one event loop. Close it with `close`, or use it as a context manager.
@@ -60,13 +51,11 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def get_cluster_info(self) -> views.GetClusterInfoResponse:
         """Return the cluster's id, address ranges, limits and versions."""
-        return await self._call_and_decode(
-            cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse
-        )
+        return await self._call(cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse)
 
     async def update_cluster(
         self,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         failover_delay_s: float | None = None,
         protect_labels: Sequence[str] = (),
@@ -97,10 +86,10 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def get_status(self) -> views.GetStatusResponse:
         """Return the status of the leader, etcd, the nodes and the last scheduling round."""
-        return await self._call_and_decode(cluster_pb2.GetStatusRequest(), views.GetStatusResponse)
+        return await self._call(cluster_pb2.GetStatusRequest(), views.GetStatusResponse)
 
     async def rotate_gossip_key(
-        self, write: Write = _DEFAULT_WRITE
+        self, write: Write = DEFAULT_WRITE
     ) -> views.RotateGossipKeyResponse:
         """Replace the primary gossip encryption key."""
         request = cluster_pb2.RotateGossipKeyRequest()
@@ -108,7 +97,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def set_network_encryption(
         self,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         encrypt: bool = True,
         rotate_key: bool = False,
@@ -134,7 +123,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     async def join(
         self,
         certificate_request: bytes,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         node_id: str = "",
         node_name: str = "",
@@ -166,13 +155,13 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     async def renew_certificate(self, certificate_request: bytes) -> views.RenewCertificateResponse:
         """Return a new certificate for the client's current identity."""
         request = cluster_pb2.RenewCertificateRequest(certificate_request=certificate_request)
-        return await self._call_and_decode(request, views.RenewCertificateResponse)
+        return await self._call(request, views.RenewCertificateResponse)
 
     async def create_token(
         self,
         certificate: bytes,
         kind: views.TokenKind,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         user: str = "",
         ttl_s: float | None = None,
@@ -205,12 +194,10 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def list_tokens(self) -> views.ListTokensResponse:
         """Return the join tokens that are still valid."""
-        return await self._call_and_decode(
-            cluster_pb2.ListTokensRequest(), views.ListTokensResponse
-        )
+        return await self._call(cluster_pb2.ListTokensRequest(), views.ListTokensResponse)
 
     async def remove_token(
-        self, token_id: str, write: Write = _DEFAULT_WRITE
+        self, token_id: str, write: Write = DEFAULT_WRITE
     ) -> views.RemoveTokenResponse:
         """Revoke a join token."""
         request = cluster_pb2.RemoveTokenRequest(token_id=token_id)
@@ -220,7 +207,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         self,
         certificate: bytes,
         user: str,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         description: str = "",
         oidc: views.OidcRule | None = None,
@@ -245,10 +232,10 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     async def list_deploy_keys(self) -> views.ListDeployKeysResponse:
         """Return the deploy keys, with their last use."""
         request = cluster_pb2.ListDeployKeysRequest()
-        return await self._call_and_decode(request, views.ListDeployKeysResponse)
+        return await self._call(request, views.ListDeployKeysResponse)
 
     async def remove_deploy_key(
-        self, key_id: str, write: Write = _DEFAULT_WRITE
+        self, key_id: str, write: Write = DEFAULT_WRITE
     ) -> views.RemoveDeployKeyResponse:
         """Revoke a deploy key, and the certificates that were obtained with it."""
         request = cluster_pb2.RemoveDeployKeyRequest(key_id=key_id)
@@ -261,10 +248,10 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         request = cluster_pb2.ExchangeDeployKeyRequest(
             certificate_request=certificate_request, oidc_token=oidc_token
         )
-        return await self._call_and_decode(request, views.ExchangeDeployKeyResponse)
+        return await self._call(request, views.ExchangeDeployKeyResponse)
 
     async def set_user(
-        self, user: views.User, write: Write = _DEFAULT_WRITE
+        self, user: views.User, write: Write = DEFAULT_WRITE
     ) -> views.SetUserResponse:
         """Add a user, or change a user's permissions."""
         request = cluster_pb2.SetUserRequest(user=to_proto(user, cluster_pb2.User))
@@ -272,10 +259,10 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def list_users(self) -> views.ListUsersResponse:
         """Return the users, sorted by name; a non-admin sees only their own entry."""
-        return await self._call_and_decode(cluster_pb2.ListUsersRequest(), views.ListUsersResponse)
+        return await self._call(cluster_pb2.ListUsersRequest(), views.ListUsersResponse)
 
     async def remove_user(
-        self, user: str, write: Write = _DEFAULT_WRITE
+        self, user: str, write: Write = DEFAULT_WRITE
     ) -> views.RemoveUserResponse:
         """Remove a user, whose certificates are refused from then on."""
         request = cluster_pb2.RemoveUserRequest(user=user)
@@ -283,19 +270,17 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def get_authority(self) -> views.GetAuthorityResponse:
         """Return the CAs that the cluster trusts, and who still depends on an older one."""
-        return await self._call_and_decode(
-            cluster_pb2.GetAuthorityRequest(), views.GetAuthorityResponse
-        )
+        return await self._call(cluster_pb2.GetAuthorityRequest(), views.GetAuthorityResponse)
 
     async def replace_authority(
-        self, write: Write = _DEFAULT_WRITE
+        self, write: Write = DEFAULT_WRITE
     ) -> views.ReplaceAuthorityResponse:
         """Start signing certificates with a new CA; the older ones stay trusted."""
         request = cluster_pb2.ReplaceAuthorityRequest()
         return await self._call_write(request, write, views.ReplaceAuthorityResponse)
 
     async def retire_authorities(
-        self, write: Write = _DEFAULT_WRITE, *, force: bool = False
+        self, write: Write = DEFAULT_WRITE, *, force: bool = False
     ) -> views.RetireAuthoritiesResponse:
         """Stop trusting the older CAs; with `force`, even if nodes still need them."""
         request = cluster_pb2.RetireAuthoritiesRequest(force=force)
@@ -303,19 +288,17 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def get_secrets_keys(self) -> views.GetSecretsKeysResponse:
         """Return the keys that encrypt stored secrets, and the progress of their rotation."""
-        return await self._call_and_decode(
-            cluster_pb2.GetSecretsKeysRequest(), views.GetSecretsKeysResponse
-        )
+        return await self._call(cluster_pb2.GetSecretsKeysRequest(), views.GetSecretsKeysResponse)
 
     async def rotate_secrets_key(
-        self, write: Write = _DEFAULT_WRITE
+        self, write: Write = DEFAULT_WRITE
     ) -> views.RotateSecretsKeyResponse:
         """Create a new encryption key and re-encrypt all stored secrets with it."""
         request = cluster_pb2.RotateSecretsKeyRequest()
         return await self._call_write(request, write, views.RotateSecretsKeyResponse)
 
     async def retire_secrets_keys(
-        self, write: Write = _DEFAULT_WRITE
+        self, write: Write = DEFAULT_WRITE
     ) -> views.RetireSecretsKeysResponse:
         """Delete all encryption keys of secrets except the current one."""
         request = cluster_pb2.RetireSecretsKeysRequest()
@@ -323,12 +306,10 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def get_ingress(self) -> views.GetIngressResponse:
         """Return the ingress routes and the state of their certificates."""
-        return await self._call_and_decode(
-            cluster_pb2.GetIngressRequest(), views.GetIngressResponse
-        )
+        return await self._call(cluster_pb2.GetIngressRequest(), views.GetIngressResponse)
 
     async def renew_ingress_certificates(
-        self, hosts: Sequence[str], write: Write = _DEFAULT_WRITE
+        self, hosts: Sequence[str], write: Write = DEFAULT_WRITE
     ) -> views.RenewIngressCertificatesResponse:
         """Make the leader order the certificates of up to 50 host names now.
 
@@ -342,7 +323,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     async def apply_project(
         self,
         project: ProjectSpec,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         remove_absent_services: bool = False,
         registry_credentials: Mapping[str, bytes] | None = None,
@@ -394,7 +375,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     async def apply_compose(
         self,
         files: Mapping[str, str | bytes] | Sequence[views.ProjectFile],
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         project: str = "",
         compose_files: Sequence[str] = (),
@@ -450,7 +431,9 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         for registry, auth in sorted((registry_credentials or {}).items()):
             request.registry_credentials.add(registry=registry, auth=auth)
         try:
-            return await self._call_write(request, write, views.ApplyComposeResponse)
+            return await self._call_write(
+                request, write, views.ApplyComposeResponse, extra_s=_COMPOSE_EXTRA_TIMEOUT_S
+            )
         except InvalidCompose as error:
             listed = (text for key, text in error.context.items() if key.startswith("problem."))
             error.problems = tuple(listed) or (error.message,)
@@ -474,14 +457,14 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
             with_secret_times=with_secret_times,
         )
         try:
-            return await self._call_and_decode(request, views.GetProjectResponse)
+            return await self._call(request, views.GetProjectResponse)
         except ResourceExhausted:  # too large for one message
             return await self._get_project_in_chunks(project, with_environment=with_environment)
 
     async def get_config(self, project: str, config: str) -> views.GetConfigResponse:
         """Return the content of a config, by its key in the project that defines it."""
         request = cluster_pb2.GetConfigRequest(project=project, config=config)
-        return await self._call_and_decode(request, views.GetConfigResponse)
+        return await self._call(request, views.GetConfigResponse)
 
     async def list_projects(self) -> views.ListProjectsResponse:
         """Return all projects by name."""
@@ -489,7 +472,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._list_with_retries(request, views.ListProjectsResponse, "projects")
 
     async def remove_project(
-        self, project: str, write: Write = _DEFAULT_WRITE, *, remove_volumes: bool = False
+        self, project: str, write: Write = DEFAULT_WRITE, *, remove_volumes: bool = False
     ) -> views.RemoveProjectResponse:
         """Stop and remove a project; with `remove_volumes`, its data too."""
         request = cluster_pb2.RemoveProjectRequest(project=project, remove_volumes=remove_volumes)
@@ -502,7 +485,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     ) -> views.GetServiceResponse:
         """Return one service with its newest revision, or an older one."""
         request = cluster_pb2.GetServiceRequest(project=project, service=service, revision=revision)
-        return await self._call_and_decode(request, views.GetServiceResponse)
+        return await self._call(request, views.GetServiceResponse)
 
     async def list_services(self, project: str = "") -> views.ListServicesResponse:
         """Return services by project and name; empty: of all projects."""
@@ -510,7 +493,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._list_with_retries(request, views.ListServicesResponse, "services")
 
     async def scale_services(
-        self, project: str, replicas: Mapping[str, int], write: Write = _DEFAULT_WRITE
+        self, project: str, replicas: Mapping[str, int], write: Write = DEFAULT_WRITE
     ) -> views.ScaleServicesResponse:
         """Change the number of replicas of services; no task is replaced."""
         request = cluster_pb2.ScaleServicesRequest(project=project)
@@ -519,7 +502,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._call_write(request, write, views.ScaleServicesResponse)
 
     async def restart_services(
-        self, project: str, services: Sequence[str] = (), write: Write = _DEFAULT_WRITE
+        self, project: str, services: Sequence[str] = (), write: Write = DEFAULT_WRITE
     ) -> views.RestartServicesResponse:
         """Replace the tasks of the named services, or of all, without changing their spec."""
         request = cluster_pb2.RestartServicesRequest(project=project, services=services)
@@ -530,7 +513,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         project: str,
         service: str,
         options: views.RunOptions | None = None,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
     ) -> views.RunServiceResponse:
         """Run a job now, or a one-off command in a new container of a service."""
         request = cluster_pb2.RunServiceRequest(
@@ -541,7 +524,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._call_write(request, write, views.RunServiceResponse)
 
     async def stop_run(
-        self, project: str, run: str, write: Write = _DEFAULT_WRITE
+        self, project: str, run: str, write: Write = DEFAULT_WRITE
     ) -> views.StopRunResponse:
         """Stop a run; `run` is its name, such as "backup-run-17"."""
         request = cluster_pb2.StopRunRequest(project=project, run=run)
@@ -559,7 +542,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         project: str,
         spec: views.SyncSpec,
         credentials: views.SyncCredentials | None = None,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         user: str = "",
         replace: bool = False,
@@ -588,24 +571,24 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     async def list_syncs(self, project: str = "") -> views.ListSyncsResponse:
         """Return all syncs, or one project's, with their states and drift."""
         request = cluster_pb2.ListSyncsRequest(project=project)
-        return await self._call_and_decode(request, views.ListSyncsResponse)
+        return await self._call(request, views.ListSyncsResponse)
 
     async def pause_sync(
-        self, project: str, write: Write = _DEFAULT_WRITE, *, is_paused: bool = True
+        self, project: str, write: Write = DEFAULT_WRITE, *, is_paused: bool = True
     ) -> views.PauseSyncResponse:
         """Pause a sync, or resume it."""
         request = cluster_pb2.PauseSyncRequest(project=project, is_paused=is_paused)
         return await self._call_write(request, write, views.PauseSyncResponse)
 
     async def run_sync(
-        self, project: str, write: Write = _DEFAULT_WRITE, *, force: bool = False
+        self, project: str, write: Write = DEFAULT_WRITE, *, force: bool = False
     ) -> views.RunSyncResponse:
         """Make a sync fetch its branch now; `force` overwrites drift and retries a rollback."""
         request = cluster_pb2.RunSyncRequest(project=project, force=force)
         return await self._call_write(request, write, views.RunSyncResponse)
 
     async def remove_sync(
-        self, project: str, write: Write = _DEFAULT_WRITE
+        self, project: str, write: Write = DEFAULT_WRITE
     ) -> views.RemoveSyncResponse:
         """Remove a sync and its credentials; the project keeps running."""
         request = cluster_pb2.RemoveSyncRequest(project=project)
@@ -630,14 +613,14 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
             from_revision=from_revision,
             to_revision=to_revision,
         )
-        return await self._call_and_decode(request, views.DiffRevisionsResponse)
+        return await self._call(request, views.DiffRevisionsResponse)
 
     async def revert_service(
         self,
         project: str,
         service: str,
         to_revision: int | None = None,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
     ) -> views.RevertServiceResponse:
         """Roll a service back: create a new revision with the spec of an older one.
 
@@ -650,14 +633,14 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._call_write(request, write, views.RevertServiceResponse)
 
     async def revert_project(
-        self, project: str, write: Write = _DEFAULT_WRITE
+        self, project: str, write: Write = DEFAULT_WRITE
     ) -> views.RevertProjectResponse:
         """Undo the last apply of a project in one write; secrets keep their current values."""
         request = cluster_pb2.RevertProjectRequest(project=project)
         return await self._call_write(request, write, views.RevertProjectResponse)
 
     async def promote_service(
-        self, project: str, service: str, write: Write = _DEFAULT_WRITE
+        self, project: str, service: str, write: Write = DEFAULT_WRITE
     ) -> views.PromoteServiceResponse:
         """Promote a canary update, or switch the traffic of a blue-green one.
 
@@ -673,14 +656,14 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         request = cluster_pb2.ExplainServiceRequest(
             project=project, service=service, log_lines_max=log_lines_max
         )
-        return await self._call_and_decode(request, views.ExplainServiceResponse)
+        return await self._call(request, views.ExplainServiceResponse)
 
     # --- tasks ---
 
     async def get_task(self, task_id: TaskId) -> views.GetTaskResponse:
         """Return one task."""
         request = cluster_pb2.GetTaskRequest(task_id=id_bytes(task_id))
-        return await self._call_and_decode(request, views.GetTaskResponse)
+        return await self._call(request, views.GetTaskResponse)
 
     async def list_tasks(
         self,
@@ -710,9 +693,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
 
     async def get_node(self, node: str) -> views.GetNodeResponse:
         """Return one node, by its name or id."""
-        return await self._call_and_decode(
-            cluster_pb2.GetNodeRequest(node=node), views.GetNodeResponse
-        )
+        return await self._call(cluster_pb2.GetNodeRequest(node=node), views.GetNodeResponse)
 
     async def list_nodes(self) -> views.ListNodesResponse:
         """Return all nodes by name."""
@@ -722,7 +703,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     async def update_node(
         self,
         node: str,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         labels: Mapping[str, str] | None = None,
         labels_removed: Sequence[str] = (),
@@ -744,28 +725,28 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._call_write(request, write, views.UpdateNodeResponse)
 
     async def move_volume(
-        self, project: str, volume: str, node: str, write: Write = _DEFAULT_WRITE
+        self, project: str, volume: str, node: str, write: Write = DEFAULT_WRITE
     ) -> views.MoveVolumeResponse:
         """Record that a volume, by its Docker name, is now on another node."""
         request = cluster_pb2.MoveVolumeRequest(project=project, volume=volume, node=node)
         return await self._call_write(request, write, views.MoveVolumeResponse)
 
     async def recover_volume(
-        self, project: str, volume: str, write: Write = _DEFAULT_WRITE, *, node: str = ""
+        self, project: str, volume: str, write: Write = DEFAULT_WRITE, *, node: str = ""
     ) -> views.RecoverVolumeResponse:
         """Give up the lost copy of a volume, or make the copy on `node` the current one."""
         request = cluster_pb2.RecoverVolumeRequest(project=project, volume=volume, node=node)
         return await self._call_write(request, write, views.RecoverVolumeResponse)
 
     async def remove_node(
-        self, node: str, write: Write = _DEFAULT_WRITE, *, force: bool = False
+        self, node: str, write: Write = DEFAULT_WRITE, *, force: bool = False
     ) -> views.RemoveNodeResponse:
         """Remove a node permanently; with `force`, even if it is ready or has tasks."""
         request = cluster_pb2.RemoveNodeRequest(node=node, force=force)
         return await self._call_write(request, write, views.RemoveNodeResponse)
 
     async def remove_orphans(
-        self, node: str = "", task_ids: Sequence[TaskId] = (), write: Write = _DEFAULT_WRITE
+        self, node: str = "", task_ids: Sequence[TaskId] = (), write: Write = DEFAULT_WRITE
     ) -> views.RemoveOrphansResponse:
         """Remove orphaned containers, which belong to no assignment."""
         ids = [id_bytes(task_id) for task_id in task_ids]
@@ -775,7 +756,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
     async def list_members(self, node: str) -> views.ListMembersResponse:
         """Return the gossip members as one node sees them."""
         request = cluster_pb2.ListMembersRequest(node=node)
-        return await self._call_and_decode(request, views.ListMembersResponse)
+        return await self._call(request, views.ListMembersResponse)
 
     async def plan_rebalance(
         self, goal: views.RebalanceGoal, moves_max: int | None = None
@@ -784,17 +765,15 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         request = cluster_pb2.PlanRebalanceRequest(
             goal=cluster_pb2.RebalanceGoal.ValueType(goal.value), moves_max=moves_max
         )
-        return await self._call_and_decode(request, views.PlanRebalanceResponse)
+        return await self._call(request, views.PlanRebalanceResponse)
 
     async def get_rebalancing(self) -> views.GetRebalancingResponse:
         """Return the automatic rebalancing settings and the progress of the last moves."""
-        return await self._call_and_decode(
-            cluster_pb2.GetRebalancingRequest(), views.GetRebalancingResponse
-        )
+        return await self._call(cluster_pb2.GetRebalancingRequest(), views.GetRebalancingResponse)
 
     async def update_rebalancing(
         self,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         settings: views.RebalanceSettings | None = None,
         start: views.RebalanceGoal | None = None,
@@ -851,7 +830,7 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         )
         if level_min is not None:
             request.level_min = state_pb2.EventLevel.ValueType(level_min.value)
-        return await self._call_and_decode(request, views.ListEventsResponse)
+        return await self._call(request, views.ListEventsResponse)
 
     async def get_usage_history(
         self, node: str, query: views.UsageQuery | None = None
@@ -864,57 +843,10 @@ class Client(AlertCalls, ReplicaCalls, UpgradeCalls, ChunkedProjectCalls):
         request = cluster_pb2.GetUsageHistoryRequest(
             node=node, query=to_proto(query or views.UsageQuery(), node_pb2.UsageQuery)
         )
-        return await self._call_and_decode(request, views.GetUsageHistoryResponse)
+        return await self._call(request, views.GetUsageHistoryResponse)
 
     async def explain_dns(self, query: views.DnsQuery, node: str = "") -> views.ExplainDnsResponse:
         """Return what a node's DNS answers for a name, and why; empty: any ready node."""
         request = cluster_pb2.ExplainDnsRequest(node=node)
         request.query.CopyFrom(to_proto(query, node_pb2.DnsQuery))
-        return await self._call_and_decode(request, views.ExplainDnsResponse)
-
-    # --- internals ---
-
-    async def _list_with_retries(self, request: Any, reply_class: type[_V], items: str) -> _V:
-        """Return all pages of a list as one reply; start over if its revision is compacted."""
-        for _ in range(_LIST_ATTEMPTS_MAX - 1):
-            try:
-                return await self._fetch_all_pages(request, reply_class, items)
-            except DrayError as error:
-                if error.code is not ErrorCode.OUT_OF_RANGE:
-                    raise
-        return await self._fetch_all_pages(request, reply_class, items)
-
-    async def _fetch_all_pages(self, request: Any, reply_class: type[_V], items: str) -> _V:
-        """Return all pages as one reply, prefetching the next page while decoding one."""
-        collected: list[Any] = []
-        request.page.Clear()
-        message = await self._call_raw(request)
-        while True:
-            request.page.page_token = message.next_page_token
-            async with self._prefetch(request if message.next_page_token else None) as next_page:
-                reply: Any = from_proto(message, reply_class)
-                collected += getattr(reply, items)
-                if len(collected) > LIST_ITEMS_MAX:
-                    raise DrayError(
-                        f"the list has more than {LIST_ITEMS_MAX} items",
-                        code=ErrorCode.RESOURCE_EXHAUSTED,
-                        hint="filter by project or node",
-                    )
-                if next_page is None:
-                    merged: _V = dataclasses.replace(reply, **{items: tuple(collected)})
-                    return merged
-                message = await next_page
-
-    @contextlib.asynccontextmanager
-    async def _prefetch(self, request: Any | None) -> AsyncIterator[asyncio.Task[Any] | None]:
-        """Run a call in the background during the block; yield None without a request."""
-        if request is None:
-            yield None
-            return
-        call = asyncio.create_task(self._call_raw(request), name="next page")
-        try:
-            await asyncio.sleep(_PREFETCH_SEND_DELAY_S)
-            yield call
-        finally:
-            call.cancel()
-            await asyncio.wait([call])
+        return await self._call(request, views.ExplainDnsResponse)

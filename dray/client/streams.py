@@ -11,7 +11,7 @@ import contextlib
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import grpc
 
@@ -25,6 +25,7 @@ from dray.retry import Backoff
 
 __all__ = ["ExecSession", "StreamCalls"]
 
+_V = TypeVar("_V")
 _RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
 _FAILURES_MAX: Final = 30  # consecutive failures of a watch, about 50 s
 
@@ -119,13 +120,8 @@ class StreamCalls(ClientCore):
             grep=grep or query.grep,
         )
         is_confirmed = not query.has_filter
-        request = cluster_pb2.StreamLogsRequest(
-            header=self.header(), query=to_proto(query, stream_pb2.LogQuery)
-        )
-        await self._select_reachable_scheduler()
-        replies = self.channels.stream("StreamLogs", request, cluster_pb2.StreamLogsResponse)
-        async for message in replies:
-            reply = from_proto(message, views.StreamLogsResponse)
+        request = cluster_pb2.StreamLogsRequest(query=to_proto(query, stream_pb2.LogQuery))
+        async for reply in self._stream_and_decode(request, views.StreamLogsResponse):
             self.note(reply.header)
             is_confirmed = is_confirmed or reply.is_filtered
             if not is_confirmed:
@@ -353,15 +349,10 @@ class StreamCalls(ClientCore):
             DrayError: It was refused or broke off; another try may succeed.
         """
         request = cluster_pb2.FetchImageRequest(
-            header=self.header(),
-            node=node,
-            image=to_proto(image, stream_pb2.ImageFetch),
-            project=project,
+            node=node, image=to_proto(image, stream_pb2.ImageFetch), project=project
         )
-        await self._select_reachable_scheduler()
-        replies = self.channels.stream("FetchImage", request, cluster_pb2.FetchImageResponse)
-        async for message in replies:
-            yield from_proto(message, views.FetchImageResponse)
+        async for reply in self._stream_and_decode(request, views.FetchImageResponse):
+            yield reply
 
     async def inspect_images(
         self, node: str, query: views.ImageQuery, *, project: str = ""
@@ -378,15 +369,10 @@ class StreamCalls(ClientCore):
             DrayError: It was refused or broke off; another try may succeed.
         """
         request = cluster_pb2.InspectImagesRequest(
-            header=self.header(),
-            node=node,
-            query=to_proto(query, stream_pb2.ImageQuery),
-            project=project,
+            node=node, query=to_proto(query, stream_pb2.ImageQuery), project=project
         )
-        await self._select_reachable_scheduler()
-        replies = self.channels.stream("InspectImages", request, cluster_pb2.InspectImagesResponse)
-        async for message in replies:
-            yield from_proto(message, views.InspectImagesResponse).image
+        async for reply in self._stream_and_decode(request, views.InspectImagesResponse):
+            yield reply.image
 
     async def list_storage(self, node: str, *, with_sizes: bool = False) -> views.StorageAnswer:
         """Return the images and volumes that a node's engine stores.
@@ -396,15 +382,13 @@ class StreamCalls(ClientCore):
             with_sizes: Also measure volumes and the build cache, which takes longer.
         """
         request = cluster_pb2.ListStorageRequest(
-            header=self.header(), node=node, query=node_pb2.StorageQuery(with_sizes=with_sizes)
+            node=node, query=node_pb2.StorageQuery(with_sizes=with_sizes)
         )
-        await self._select_reachable_scheduler()
         images: list[views.StoredImage] = []
         volumes: list[views.StoredVolume] = []
         cache_bytes = None
-        replies = self.channels.stream("ListStorage", request, cluster_pb2.ListStorageResponse)
-        async for message in replies:
-            part = from_proto(message, views.ListStorageResponse).storage
+        async for reply in self._stream_and_decode(request, views.ListStorageResponse):
+            part = reply.storage
             if part is not None:
                 images += part.images
                 volumes += part.volumes
@@ -421,12 +405,10 @@ class StreamCalls(ClientCore):
             removal: What to remove. Anything in use by a container is kept and reported.
         """
         request = cluster_pb2.RemoveStorageRequest(
-            header=self.header(), node=node, removal=to_proto(removal, node_pb2.StorageRemoval)
+            node=node, removal=to_proto(removal, node_pb2.StorageRemoval)
         )
-        await self._select_reachable_scheduler()
-        replies = self.channels.stream("RemoveStorage", request, cluster_pb2.RemoveStorageResponse)
-        async for message in replies:
-            removed = from_proto(message, views.RemoveStorageResponse).removed
+        async for reply in self._stream_and_decode(request, views.RemoveStorageResponse):
+            removed = reply.removed
             if removed is not None:
                 yield removed
 
@@ -444,6 +426,18 @@ class StreamCalls(ClientCore):
         async for reply in replies:
             if reply.archive:
                 yield reply.archive
+
+    async def _stream_and_decode(
+        self, request: Any, reply_class: type[_V]
+    ) -> AsyncGenerator[_V, None]:
+        """Make the streaming RPC named after the request's type, and convert its replies."""
+        await self._select_reachable_scheduler()
+        request.header.CopyFrom(self.header())
+        method = request.DESCRIPTOR.name.removesuffix("Request")
+        replies = self.channels.stream(method, request, getattr(cluster_pb2, f"{method}Response"))
+        async with contextlib.aclosing(replies):
+            async for message in replies:
+                yield from_proto(message, reply_class)
 
     async def _select_reachable_scheduler(self) -> None:
         """Select a reachable scheduler, using a call that is safe to retry.

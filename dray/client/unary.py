@@ -1,9 +1,12 @@
-"""Makes the client's unary calls, and defines the options of a write."""
+"""Makes the client's unary calls, joins the pages of lists, and defines the options of a write."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import dataclasses
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import Message
 
@@ -11,10 +14,12 @@ from dray import views
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.client.base import ClientCore
 from dray.convert import from_proto
+from dray.errors import DrayError, ErrorCode
 from dray.names import RequestId, id_bytes
 
-__all__ = ["UnaryCalls", "Write"]
-
+LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
+_LIST_ATTEMPTS_MAX: Final = 5  # attempts at a list whose revision gets compacted
+_PREFETCH_SEND_DELAY_S: Final = 0.001  # lets a request go out before decoding blocks the event loop
 _V = TypeVar("_V")
 
 
@@ -35,28 +40,37 @@ class Write:
     dry_run: bool = False
 
 
+DEFAULT_WRITE: Final = Write()
+
+
 class UnaryCalls(ClientCore):
     """What all unary calls of a client share."""
 
-    async def _call_and_decode(
-        self, request: Any, reply_class: type[_V], *, is_write: bool = False
+    async def _call(
+        self, request: Any, reply_class: type[_V], *, is_write: bool = False, extra_s: float = 0.0
     ) -> _V:
         """Make the RPC named after the request's type, and convert the reply."""
-        return from_proto(await self._call_raw(request, is_write=is_write), reply_class)
+        return from_proto(
+            await self._call_raw(request, is_write=is_write, extra_s=extra_s), reply_class
+        )
 
-    async def _call_raw(self, request: Any, *, is_write: bool = False) -> Any:
+    async def _call_raw(self, request: Any, *, is_write: bool = False, extra_s: float = 0.0) -> Any:
         """Make one RPC and return the raw reply, after checking its header."""
         request.header.CopyFrom(self.header())
         method = request.DESCRIPTOR.name.removesuffix("Request")
         reply_type: type[Message] = getattr(cluster_pb2, f"{method}Response")
-        message: Any = await self.channels.unary(method, request, reply_type, is_write=is_write)
+        message: Any = await self.channels.unary(
+            method, request, reply_type, is_write=is_write, extra_s=extra_s
+        )
         if message.HasField("header"):
             self.note(from_proto(message.header, views.ResponseHeader))
         return message
 
-    async def _call_write(self, request: Any, write: Write, reply_class: type[_V]) -> _V:
+    async def _call_write(
+        self, request: Any, write: Write, reply_class: type[_V], *, extra_s: float = 0.0
+    ) -> _V:
         request.write.CopyFrom(self._encode_write_options(write))
-        return await self._call_and_decode(request, reply_class, is_write=True)
+        return await self._call(request, reply_class, is_write=True, extra_s=extra_s)
 
     def _encode_write_options(self, write: Write) -> types_pb2.WriteOptions:
         return types_pb2.WriteOptions(
@@ -64,3 +78,48 @@ class UnaryCalls(ClientCore):
             if_revision=write.if_revision,
             dry_run=write.dry_run,
         )
+
+    async def _list_with_retries(self, request: Any, reply_class: type[_V], items: str) -> _V:
+        """Return all pages of a list as one reply; start over if its revision is compacted."""
+        for _ in range(_LIST_ATTEMPTS_MAX - 1):
+            try:
+                return await self._fetch_all_pages(request, reply_class, items)
+            except DrayError as error:
+                if error.code is not ErrorCode.OUT_OF_RANGE:
+                    raise
+        return await self._fetch_all_pages(request, reply_class, items)
+
+    async def _fetch_all_pages(self, request: Any, reply_class: type[_V], items: str) -> _V:
+        """Return all pages as one reply, prefetching the next page while decoding one."""
+        collected: list[Any] = []
+        request.page.Clear()
+        message = await self._call_raw(request)
+        while True:
+            request.page.page_token = message.next_page_token
+            async with self._prefetch(request if message.next_page_token else None) as next_page:
+                reply: Any = from_proto(message, reply_class)
+                collected += getattr(reply, items)
+                if len(collected) > LIST_ITEMS_MAX:
+                    raise DrayError(
+                        f"the list has more than {LIST_ITEMS_MAX} items",
+                        code=ErrorCode.RESOURCE_EXHAUSTED,
+                        hint="filter by project or node",
+                    )
+                if next_page is None:
+                    merged: _V = dataclasses.replace(reply, **{items: tuple(collected)})
+                    return merged
+                message = await next_page
+
+    @contextlib.asynccontextmanager
+    async def _prefetch(self, request: Any | None) -> AsyncIterator[asyncio.Task[Any] | None]:
+        """Run a call in the background during the block; yield None without a request."""
+        if request is None:
+            yield None
+            return
+        call = asyncio.create_task(self._call_raw(request), name="next page")
+        try:
+            await asyncio.sleep(_PREFETCH_SEND_DELAY_S)
+            yield call
+        finally:
+            call.cancel()
+            await asyncio.wait([call])

@@ -9,13 +9,12 @@ from typing import Final
 from dray import views
 from dray.api.v1 import cluster_pb2
 from dray.client.streams import StreamCalls
-from dray.client.unary import UnaryCalls, Write
+from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import from_proto, to_proto
 
 __all__ = ["UpgradeCalls"]
 
 DOWNLOAD_TIMEOUT_S: Final = 3_000.0  # including the wait for other nodes' downloads
-_DEFAULT_WRITE: Final = Write()
 
 
 class UpgradeCalls(StreamCalls, UnaryCalls):
@@ -43,7 +42,7 @@ class UpgradeCalls(StreamCalls, UnaryCalls):
         self,
         version: str = "",
         bundles: Sequence[views.UpgradeBundle] = (),
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         rollback: bool = False,
         timeout_s: float = 0.0,
@@ -60,4 +59,4 @@ class UpgradeCalls(StreamCalls, UnaryCalls):
     async def get_upgrade(self) -> views.GetUpgradeResponse:
         """Return the latest upgrade, and how far each node is."""
         request = cluster_pb2.GetUpgradeRequest()
-        return await self._call_and_decode(request, views.GetUpgradeResponse)
+        return await self._call(request, views.GetUpgradeResponse)

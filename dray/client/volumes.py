@@ -1,4 +1,4 @@
-"""Implements the client's calls for backup targets, and for backups and copies of volumes.
+"""Implements the client's calls for backup targets, and for backups, copies and replicas.
 
 A long operation is a stream of progress and results. It has succeeded when the stream ends without
 an error. One on a volume continues in the cluster if the stream is closed or breaks;
@@ -15,26 +15,25 @@ from typing import Any, Final, TypeVar
 from dray import views
 from dray.api.v1 import backup_pb2, cluster_pb2
 from dray.client.streams import StreamCalls
-from dray.client.unary import UnaryCalls, Write
-from dray.convert import from_proto, to_proto
+from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
+from dray.convert import to_proto
 from dray.errors import DrayError, ErrorCode
 
-__all__ = ["BackupCalls"]
+__all__ = ["VolumeCalls"]
 
 _V = TypeVar("_V")
-_DEFAULT_WRITE: Final = Write()
 _RESUME_ATTEMPTS_MAX: Final = 30  # a second apart; an election takes about ten
 
 
-class BackupCalls(StreamCalls, UnaryCalls):
-    """The backup calls of a client. A volume is named by its Compose key, Docker name or path."""
+class VolumeCalls(StreamCalls, UnaryCalls):
+    """The volume calls of a client. A volume is named by its Compose key, Docker name or path."""
 
     def set_backup_target(
         self,
         name: str,
         spec: views.BackupTargetSpec,
         credentials: views.BackupCredentials,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         replace: bool = False,
     ) -> AsyncGenerator[views.SetBackupTargetResponse, None]:
@@ -51,10 +50,10 @@ class BackupCalls(StreamCalls, UnaryCalls):
     async def list_backup_targets(self) -> views.ListBackupTargetsResponse:
         """Return the backup targets by name."""
         request = cluster_pb2.ListBackupTargetsRequest()
-        return await self._call_and_decode(request, views.ListBackupTargetsResponse)
+        return await self._call(request, views.ListBackupTargetsResponse)
 
     async def remove_backup_target(
-        self, name: str, write: Write = _DEFAULT_WRITE, *, force: bool = False
+        self, name: str, write: Write = DEFAULT_WRITE, *, force: bool = False
     ) -> views.RemoveBackupTargetResponse:
         """Remove a backup target, but not its backups; with `force`, even if volumes use it."""
         request = cluster_pb2.RemoveBackupTargetRequest(name=name, force=force)
@@ -70,7 +69,7 @@ class BackupCalls(StreamCalls, UnaryCalls):
     async def list_protected_volumes(self, project: str = "") -> views.ListProtectedVolumesResponse:
         """Return the volumes that have a backup policy, with their last results."""
         request = cluster_pb2.ListProtectedVolumesRequest(project=project)
-        return await self._call_and_decode(request, views.ListProtectedVolumesResponse)
+        return await self._call(request, views.ListProtectedVolumesResponse)
 
     async def list_backups(
         self, project: str, volume: str = "", *, target: str = ""
@@ -100,7 +99,7 @@ class BackupCalls(StreamCalls, UnaryCalls):
         project: str,
         volume: str,
         selection: views.BackupSelection,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         node: str = "",
         source: tuple[str, str] = ("", ""),
@@ -154,7 +153,7 @@ class BackupCalls(StreamCalls, UnaryCalls):
         project: str,
         volume: str,
         node: str,
-        write: Write = _DEFAULT_WRITE,
+        write: Write = DEFAULT_WRITE,
         *,
         source_node: str = "",
     ) -> AsyncGenerator[views.TransferVolumeResponse, None]:
@@ -175,6 +174,59 @@ class BackupCalls(StreamCalls, UnaryCalls):
         request = cluster_pb2.CancelVolumeOperationRequest(project=project, volume=volume)
         replies = self._stream_and_decode(request, views.CancelVolumeOperationResponse)
         return [reply async for reply in replies][-1]
+
+    async def list_replicated_volumes(
+        self, project: str = ""
+    ) -> views.ListReplicatedVolumesResponse:
+        """Return the volumes with `x-dray.copies`, with the ages of their replicas."""
+        request = cluster_pb2.ListReplicatedVolumesRequest(project=project)
+        return await self._call(request, views.ListReplicatedVolumesResponse)
+
+    def promote_replica(
+        self,
+        project: str,
+        volume: str,
+        write: Write = DEFAULT_WRITE,
+        *,
+        node: str = "",
+        is_recovery: bool = False,
+    ) -> AsyncGenerator[views.PromoteReplicaResponse, None]:
+        """Move a replicated volume without loss, or recover a lost one from a replica."""
+        request = cluster_pb2.PromoteReplicaRequest(
+            write=self._encode_write_options(write),
+            project=project,
+            volume=volume,
+            node=node,
+            is_recovery=is_recovery,
+        )
+        return self._follow_operation(request, views.PromoteReplicaResponse)
+
+    def fork_volume(
+        self, project: str, volume: str, write: Write = DEFAULT_WRITE, *, source: tuple[str, str]
+    ) -> AsyncGenerator[views.ForkVolumeResponse, None]:
+        """Make a volume a copy of the replicated `source`, a project and its volume."""
+        request = cluster_pb2.ForkVolumeRequest(
+            write=self._encode_write_options(write),
+            project=project,
+            volume=volume,
+            source_project=source[0],
+            source_volume=source[1],
+        )
+        return self._stream_and_decode(request, views.ForkVolumeResponse)
+
+    async def snapshot_project(self, project: str) -> views.SnapshotProjectResponse:
+        """Take a snapshot of a project's replicated volumes; a revert uses only an apply's own."""
+        request = cluster_pb2.SnapshotProjectRequest(project=project)
+        return await self._call(request, views.SnapshotProjectResponse)
+
+    def revert_project_data(
+        self, project: str, write: Write = DEFAULT_WRITE, *, snapshot_id: str = ""
+    ) -> AsyncGenerator[views.RevertProjectDataResponse, None]:
+        """Undo the last apply of a project, with the data of its replicated volumes."""
+        request = cluster_pb2.RevertProjectDataRequest(
+            write=self._encode_write_options(write), project=project, snapshot_id=snapshot_id
+        )
+        return self._follow_operation(request, views.RevertProjectDataResponse)
 
     async def _follow_operation(
         self, request: Any, reply_class: type[_V]
@@ -205,14 +257,3 @@ class BackupCalls(StreamCalls, UnaryCalls):
                 await asyncio.sleep(1.0)
             else:
                 return
-
-    async def _stream_and_decode(
-        self, request: Any, reply_class: type[_V]
-    ) -> AsyncGenerator[_V, None]:
-        await self._select_reachable_scheduler()
-        request.header.CopyFrom(self.header())
-        method = request.DESCRIPTOR.name.removesuffix("Request")
-        replies = self.channels.stream(method, request, getattr(cluster_pb2, f"{method}Response"))
-        async with contextlib.aclosing(replies):
-            async for message in replies:
-                yield from_proto(message, reply_class)
