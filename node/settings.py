@@ -9,7 +9,7 @@ from typing import Annotated, ClassVar, Self
 from pydantic import AfterValidator, Field, model_validator
 
 from dray.addresses import HostPort, is_ip
-from dray.cluster.ports import GOSSIP_PORT
+from dray.cluster.ports import GOSSIP_PORT, NODE_METRICS_PORT
 from dray.daemon.settings import (
     Address,
     AddressAndPort,
@@ -134,7 +134,7 @@ class NodeSettings(DaemonSettings):
         "firewall. Accepted because unit files may name it.",
     )
     metrics_listen: AddressAndPort = Field(
-        HostPort("127.0.0.1", 7403),
+        HostPort("127.0.0.1", NODE_METRICS_PORT),
         description="Address where Prometheus reads metrics, without TLS. Metrics contain names of "
         "projects and services: restrict access to the port if it is not on loopback.",
     )

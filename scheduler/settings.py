@@ -10,6 +10,7 @@ from pydantic import Field, SecretStr, model_validator
 
 from dray.access.authority import CERTIFICATE_VALIDITY_S
 from dray.addresses import HostPort
+from dray.cluster.ports import SCHEDULER_METRICS_PORT
 from dray.daemon.settings import (
     AddressAndPort,
     DaemonSettings,
@@ -104,7 +105,7 @@ class SchedulerSettings(DaemonSettings):
         description="How many daily backups to keep, each as large as etcd's database. 0: none.",
     )
     metrics_listen: AddressAndPort = Field(
-        HostPort("127.0.0.1", 7402),
+        HostPort("127.0.0.1", SCHEDULER_METRICS_PORT),
         description="Address where Prometheus reads metrics, without TLS. Metrics contain names of "
         "projects and nodes: restrict access to the port if it is not on loopback.",
     )

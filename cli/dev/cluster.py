@@ -16,7 +16,7 @@ from dray.addresses import HostPort
 from dray.bundle.running import list_bundled_etcd
 from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
-from dray.cluster.ports import API_PORT, GOSSIP_PORT
+from dray.cluster.ports import API_PORT, GOSSIP_PORT, SCHEDULER_METRICS_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.processes import DRAY, try_lock_file
 from dray.host.store.database import database_file, read_cluster_version
@@ -67,7 +67,7 @@ class DevSettings:
     api_port: int = API_PORT
     etcd_port: int = 7410
     gossip_port: int = GOSSIP_PORT
-    metrics_port: int = 7402
+    metrics_port: int = SCHEDULER_METRICS_PORT
 
     @property
     def etcd_url(self) -> str:

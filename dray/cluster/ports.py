@@ -10,8 +10,12 @@ __all__ = [
     "GOSSIP_PORT",
     "LEASE_PORT",
     "METRICS_ENDPOINT_PORT",
+    "NODE_METRICS_PORT",
+    "NODE_TCP_PORTS",
+    "NODE_UDP_PORTS",
     "PATH_PROBE_PORTS",
     "PEER_PORT",
+    "SCHEDULER_METRICS_PORT",
     "STORE_PORT",
     "TUNNEL_PORT",
     "WIREGUARD_PORTS",
@@ -19,6 +23,8 @@ __all__ = [
 
 API_PORT: Final = 7400
 GOSSIP_PORT: Final = 7401
+SCHEDULER_METRICS_PORT: Final = 7402
+NODE_METRICS_PORT: Final = 7403
 TUNNEL_PORT: Final = 4790
 """Overlay traffic between nodes; not VXLAN's default 4789, which Swarm and others use."""
 STORE_PORT: Final = 7404
@@ -33,14 +39,11 @@ WIREGUARD_PORTS: Final = (7409, 7410)
 """UDP ports of encrypted overlay traffic, for even and odd key numbers."""
 PATH_PROBE_PORTS: Final = (7411, 7412)
 """UDP ports of the daemon's probes of paths behind NAT; on the wire they use WireGuard's."""
-DAEMON_PORTS: Final = (
-    API_PORT,
-    GOSSIP_PORT,
-    TUNNEL_PORT,
-    STORE_PORT,
-    PEER_PORT,
-    LEASE_PORT,
-    *WIREGUARD_PORTS,
-    *PATH_PROBE_PORTS,
+NODE_TCP_PORTS: Final = (API_PORT, GOSSIP_PORT, STORE_PORT, PEER_PORT)
+"""TCP ports at which other nodes reach a worker or a manager."""
+NODE_UDP_PORTS: Final = (GOSSIP_PORT, LEASE_PORT)
+"""UDP ports at which other nodes reach the daemons; overlay traffic has its own."""
+DAEMON_PORTS: Final = tuple(
+    sorted({*NODE_TCP_PORTS, *NODE_UDP_PORTS, TUNNEL_PORT, *WIREGUARD_PORTS, *PATH_PROBE_PORTS})
 )
 """All ports of a host that dray may listen on."""

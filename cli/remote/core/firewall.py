@@ -25,8 +25,8 @@ ANYONE: Final = "any"
 _WIREGUARD: Final = f"{ports.WIREGUARD_PORTS[0]}:{ports.WIREGUARD_PORTS[-1]}"
 # The same for workers and managers, so that a promotion needs no new rules.
 NODE_PORTS: Final = {
-    "tcp": f"{ports.API_PORT},{ports.GOSSIP_PORT},{ports.STORE_PORT},{ports.PEER_PORT}",
-    "udp": f"{ports.TUNNEL_PORT},{ports.GOSSIP_PORT},{ports.LEASE_PORT},{_WIREGUARD}",
+    "tcp": ",".join(map(str, ports.NODE_TCP_PORTS)),
+    "udp": ",".join(map(str, (ports.TUNNEL_PORT, *ports.NODE_UDP_PORTS, _WIREGUARD))),
 }
 
 

@@ -21,7 +21,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from dray.cluster.ports import GOSSIP_PORT, LEASE_PORT, TUNNEL_PORT, WIREGUARD_PORTS
+from dray.cluster.ports import GOSSIP_PORT, NODE_UDP_PORTS, TUNNEL_PORT, WIREGUARD_PORTS
 from dray.node.network.core.observed import ObservedNetwork
 from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
@@ -49,7 +49,7 @@ _DECRYPTED_MATCH: Final = f"INPUT -i {INTERFACE_PREFIX}+ -p udp -m udp --dport {
 _MESH_INPUT_MATCHES: Final = tuple(
     f"INPUT -i {INTERFACE_PREFIX}+ -p {match}"
     for match in (
-        *(f"udp -m udp --dport {port}" for port in (GOSSIP_PORT, LEASE_PORT, *WIREGUARD_PORTS)),
+        *(f"udp -m udp --dport {port}" for port in (*NODE_UDP_PORTS, *WIREGUARD_PORTS)),
         f"tcp -m tcp --dport {GOSSIP_PORT}",
     )
 )

@@ -12,7 +12,11 @@ from typing import Final
 
 from dray.access.allowances import normalize_capability
 from dray.cluster.docker_sockets import is_socket_mount
-from dray.cluster.ports import API_PORT, DAEMON_PORTS, PEER_PORT
+from dray.cluster.ports import (
+    DAEMON_PORTS,
+    NODE_METRICS_PORT,
+    SCHEDULER_METRICS_PORT,
+)
 from dray.model import (
     AffinityTarget,
     ContainerSpec,
@@ -60,7 +64,8 @@ _DAEMON_PORTS: Final = (
     2379,
     2380,
     *DAEMON_PORTS,
-    *range(API_PORT, PEER_PORT + 1),
+    SCHEDULER_METRICS_PORT,
+    NODE_METRICS_PORT,
 )
 _RESERVED_LABEL_PREFIXES: Final = ("dray.", "com.docker.swarm.")
 _STACK_LABEL: Final = "com.docker.stack.namespace"
