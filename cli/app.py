@@ -23,8 +23,6 @@ from typing import Any, Final, NoReturn
 from dray.cli.exit_status import ExitCode, UsageError, exit_code_of
 from dray.errors import DrayError
 
-__all__ = ["VERBS", "VERB_HELP_GROUPS", "action_help_by_name", "format_verb_help", "main"]
-
 # Allocations between garbage collections. Commands are short-lived, so collecting is wasted time.
 GC_THRESHOLD: Final = 100_000
 # Flags that `docker compose` accepts before its verb. Each takes a value.
@@ -33,6 +31,7 @@ COMPOSE_FLAGS_BEFORE_VERB: Final = frozenset(
 )
 # dray's global flags, and whether each takes a value. They are not moved after the verb.
 TAKES_VALUE_BY_GLOBAL_FLAG: Final = {"--host": True, "--context": True, "--insecure": False}
+EXAMPLES_HEADING: Final = "examples:"
 HELP_COLUMNS_MIN: Final = 30
 HELP_COLUMNS_DEFAULT: Final = 80  # when the output is not a terminal
 HELP_COLUMNS_MAX: Final = 100  # longer lines are hard to read
@@ -351,8 +350,6 @@ class _VerbParser(_Parser):
 
     def format_help(self) -> str:
         """Return the help of a verb or of one of its actions, followed by its examples."""
-        from dray.cli.command_line.examples import EXAMPLES_HEADING, format_examples
-
         examples = format_examples(self.prog.removeprefix("dray "), indent="  ")
         return f"{super().format_help()}\n{EXAMPLES_HEADING}\n{examples}"
 
@@ -402,6 +399,23 @@ def action_help_by_name(verb: str) -> dict[str, str]:
         {}
         if actions is None
         else {name: parser.format_help() for name, parser in actions.choices.items()}
+    )
+
+
+def list_examples(command: str) -> dict[str, str]:
+    """Return the examples of a command such as "up" or "node drain"; for "node", of all actions."""
+    verb, _, action = command.partition(" ")
+    return {
+        line: purpose
+        for line, purpose in _module(verb).EXAMPLES.items()
+        if not action or f"dray {command} " in f"{line} "
+    }
+
+
+def format_examples(command: str, indent: str = "") -> str:
+    """Return a command's examples as shell text: each line below a comment with its purpose."""
+    return "".join(
+        f"{indent}# {purpose}\n{indent}{line}\n" for line, purpose in list_examples(command).items()
     )
 
 

@@ -16,6 +16,16 @@ from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray alert add ntfys://ntfy.example.com/ops": "send all problems to ntfy",
+    "dray alert add https://example.com/hook -p shop": "post those of shop as JSON",
+    "dray alert ls": "show the targets, their failures and the silences",
+    "dray alert test": "send a test message to every target",
+    "dray alert rm slack": "stop sending to a target",
+    "dray alert silence shop/web --for 2h": "send nothing about one service",
+    "dray alert unsilence shop/web": "end that silence",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""

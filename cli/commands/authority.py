@@ -16,6 +16,12 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray authority show": "see who still depends on an old CA",
+    "dray authority replace": "start a CA rotation",
+    "dray authority replace --finish": "stop trusting the old CA",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""

@@ -13,6 +13,11 @@ from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray backup cluster.backup": "save the cluster; prompts for a passphrase",
+    "dray backup /srv/backups --keep 14 --passphrase-file /etc/dray/passphrase": "from cron",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

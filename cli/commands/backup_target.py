@@ -21,6 +21,14 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray backup-target add offsite s3://my-bucket/dray": "uses your AWS_* variables",
+    "dray backup-target add nas node://host3/srv/backups": "store backups on another node",
+    "dray backup-target ls": "show the targets and the last cluster backup",
+    "dray backup-target save-cluster offsite": "back up the cluster's state now",
+    "dray backup-target rm nas": "stop using a target; its backups stay",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""

@@ -17,6 +17,8 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"source <(dray completion bash)": "enable completion in this shell"}
+
 _BASH_TEMPLATE: Final = """\
 _dray() {{
   local word=${{COMP_WORDS[COMP_CWORD]}} words=""
@@ -135,7 +137,7 @@ def _find_long_options(text: str) -> list[str]:
     """Return the long options that appear in a help text."""
     import re
 
-    from dray.cli.command_line.examples import EXAMPLES_HEADING
+    from dray.cli.app import EXAMPLES_HEADING
 
     arguments = text.partition(f"\n{EXAMPLES_HEADING}\n")[0]  # examples name other actions' options
     return sorted(set(re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", arguments)))

@@ -22,6 +22,12 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray config": "print the merged file, with variables replaced",
+    "dray config -q": "only validate it, for example in CI",
+    "dray config --deployed shop": "print shop as the cluster runs it",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

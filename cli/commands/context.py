@@ -16,6 +16,14 @@ from dray.contexts.store import ContextStore, config_directory
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray context ls": "list the clusters that you have logged in to",
+    "dray context use staging": "send all later commands to staging",
+    "dray context show production": "show the details of one context",
+    "dray context renew": "renew the certificate of the current context",
+    "dray context rm staging": "delete a context and its key",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "copy_and_report", "parse_source_and_target", "run"]
 
+EXAMPLES = {"dray cp shop/web.1:/etc/nginx/nginx.conf .": "copy a file out of replica 1"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

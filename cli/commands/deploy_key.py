@@ -21,6 +21,13 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray deploy-key add ci": "create a secret key that logs in as ci",
+    "dray deploy-key add ci --github acme/shop --branch main": "let these jobs log in by OIDC",
+    "dray deploy-key ls": "list the keys with their last use",
+    "dray deploy-key rm ID": "revoke a key by its id in that list",
+}
+
 _RULE_FLAGS: Final = (
     "branch", "tag", "pull_requests", "environment", "event", "claim", "issuer", "issuer_ca",
 )  # fmt: skip

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray dev": "run a one-node cluster until Ctrl-C"}
+
 DOCKER_SOCKET_PATHS: Final = ("/var/run/docker.sock", "/run/docker.sock")
 
 

@@ -11,6 +11,11 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray diff shop/web": "show what the newest revision changed",
+    "dray diff shop/web 2 5": "compare revision 2 with revision 5",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

@@ -17,6 +17,8 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray dns db -p shop --service web": "resolve db as a container of web would"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

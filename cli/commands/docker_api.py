@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray docker-api --read-only --socket /srv/docker.sock": "serve a read-only socket"}
+
 DEFAULT_LISTEN_SOCKET: Final = "/run/dray/docker.sock"
 DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 

@@ -17,6 +17,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "remove_services", "run"]
 
+EXAMPLES = {
+    "dray down -p shop": "remove the project shop, but keep its volumes",
+    "dray down shop/worker": "remove one service",
+}
+
 PARTIAL_APPLY_WIRE_MINOR_MIN: Final = 4  # first `wire_minor` that supports partial applies
 
 

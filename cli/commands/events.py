@@ -18,6 +18,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "follow", "run"]
 
+EXAMPLES = {
+    "dray events --warnings --since 1h": "show what went wrong in the last hour",
+    "dray events -p shop --follow": "follow the events of shop",
+}
+
 TAIL_EVENTS_MAX = 1_000
 
 

@@ -14,6 +14,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray exec shop/web sh": "open a shell in a replica of web",
+    "dray exec -T shop/db pg_dump -U postgres shop > shop.sql": "save a command's output",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

@@ -11,6 +11,8 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray explain shop/web": "find out why web is pending, crashing or not updated"}
+
 LOG_LINES_MAX = 100
 
 

@@ -10,6 +10,11 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray failover --delay 30s": "wait 30 s before replacing a lost node's tasks",
+    "dray failover --zone-delay 10m": "wait 10 min for a zone that is cut off",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

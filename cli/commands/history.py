@@ -11,6 +11,8 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray history shop/web": "see who deployed each revision, and which ones failed"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

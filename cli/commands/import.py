@@ -19,6 +19,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray import swarm": "write Compose files and a migration plan; change nothing",
+    "dray import swarm shop --apply": "migrate the stack shop",
+}
+
 _DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 _FOLDER: Final = "swarm"
 

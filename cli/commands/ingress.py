@@ -21,6 +21,15 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray ingress enable --email ops@example.com": "serve HTTPS with Let's Encrypt",
+    "dray ingress status": "check which host names have a certificate",
+    "dray ingress renew": "retry failed certificate orders now",
+    "dray ingress renew shop.example.com": "replace a valid certificate",
+    "dray ingress authority > ca.pem": "save the CA of internal host names",
+    "dray ingress disable": "stop the proxies",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""

@@ -23,6 +23,12 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "cluster_to_json", "run", "save_admin_context"]
 
+EXAMPLES = {
+    "dray init root@192.0.2.1": "create a cluster on that host over ssh, and log in",
+    "dray init --advertise 192.0.2.1": "create a cluster on this host, as root",
+    "dray init --no-encryption": "create one whose containers exchange plain text",
+}
+
 ETCD_PASSWORD_VARIABLE = "DRAY_SCHEDULER_ETCD_PASSWORD"  # noqa: S105  (a name; the scheduler's own)
 
 # Flags that apply only to an external etcd.

@@ -15,6 +15,11 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray install dray-0.2.0-linux-amd64.tar.zst": "verify a bundle and install it",
+    "dray install --activate": "switch this node to the bundle of this command",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

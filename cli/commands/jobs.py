@@ -11,6 +11,8 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray jobs": "list all jobs", "dray jobs shop/backup": "list the runs of one job"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""

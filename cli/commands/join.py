@@ -20,6 +20,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "add_host_flags", "add_nat_flag", "prepare_host_setup", "run"]
 
+EXAMPLES = {
+    "dray join 192.0.2.1 --token - < token.txt": "join as a worker, as root",
+    "dray join 192.0.2.1 --manager": "join as a manager; prompts for the token",
+}
+
 DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
 

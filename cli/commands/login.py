@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "open_context_store", "redeem_login_token", "run"]
 
+EXAMPLES = {"dray login 192.0.2.1 --name production": "log in; prompts for the token"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

@@ -18,6 +18,13 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray logs -f shop/web": "follow the logs of all replicas",
+    "dray logs --since 10m -t shop/web.2": "show the last 10 minutes of replica 2",
+    "dray logs --previous shop/web": "show what the last container wrote before it ended",
+    "dray logs --grep '(?i)timeout' shop/web": "search all kept lines",
+}
+
 TAIL_LINES_MAX = 100_000
 TAIL_LINES_DEFAULT = "100"
 

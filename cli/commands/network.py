@@ -19,6 +19,15 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray network encrypt": "test WireGuard between all nodes, then switch to it",
+    "dray network encrypt --except-zone rack1": "encrypt, but not inside one zone",
+    "dray network encrypt --off": "send plain text again",
+    "dray network ipv6 on": "let published ports answer on IPv6 too",
+    "dray network rotate-key": "replace the keys of all nodes now",
+    "dray network status": "show whether traffic is encrypted",
+}
+
 POLL_INTERVAL_S: Final = 0.5
 DEFAULT_TIMEOUT_S: Final = 300.0
 

@@ -17,6 +17,28 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray node ls": "list nodes with their conditions and faults",
+    "dray node add --manager root@192.0.2.2 root@192.0.2.3": "add two managers over ssh",
+    "dray node add --behind-nat ann@nas": "add a worker at home, with sudo",
+    "dray node add --cloud-init --bundle-url URL": "print user data for new workers",
+    "dray node members n1": "show the cluster as n1 sees it through gossip",
+    "dray node drain n2": "move the tasks off n2 before maintenance",
+    "dray node pause n2": "keep new tasks off n2",
+    "dray node activate n2": "return n2 to service",
+    "dray node label n1 disk=ssd zone-": "set the label disk, and remove zone",
+    "dray node protect-label db 'pci.*'": "let only users set these labels",
+    "dray node taint n1 gpu=a100:NoSchedule": "keep new tasks without a toleration off n1",
+    "dray node taint n1 gpu:NoExecute --dry-run": "see which running tasks this would evict",
+    "dray node taint n1 gpu-": "remove the taints with the key gpu",
+    "dray node rm n3": "remove a node that will not come back",
+    "dray node orphans": "list containers that the cluster does not know",
+    "dray node rotate-key": "rotate the gossip key",
+    "dray node run": "run the node daemon in the foreground",
+    "dray node config": "show each setting and its source",
+    "dray node doctor": "find firewall rules that block containers on this node",
+}
+
 _DAEMON_ACTION_HELP: Final = {
     "run": "run the node daemon; see `dray node run --help`",
     "config": "print the daemon's effective settings",

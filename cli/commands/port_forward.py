@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 __all__ = ["PortPair", "add_arguments", "parse_port_pair", "run"]
 
+EXAMPLES = {"dray port-forward shop/db 15432:5432": "reach db at 127.0.0.1:15432"}
+
 PORT_MAX: Final = 65_535
 CHUNK_BYTES: Final = 65_536
 CONNECTIONS_MAX: Final = 32  # half of a node's stream limit, shared with logs and exec

@@ -17,6 +17,12 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray ps -p shop": "list the tasks of shop",
+    "dray ps -a shop/worker": "include crashed containers and replaced tasks",
+    "dray ps -n n2": "list the tasks on node n2",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

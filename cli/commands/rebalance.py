@@ -16,6 +16,12 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray rebalance": "show the moves that would balance the nodes",
+    "dray rebalance --apply": "make them",
+    "dray rebalance --automatic on --between 02:00-05:00": "rebalance every night (UTC)",
+}
+
 MOVES_MAX: Final = 10_000
 _TIME_WINDOW_PATTERN: Final = re.compile(
     r"([01]?\d|2[0-3]):([0-5]\d)-([01]?\d|2[0-3]):([0-5]\d)", re.ASCII

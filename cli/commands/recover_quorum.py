@@ -13,6 +13,8 @@ from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray recover-quorum": "continue with this manager as the only one"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

@@ -29,6 +29,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray restore cluster.backup": "restore the cluster on this host",
+    "dray restore --from s3://backups/dray": "fetch its newest backup from a target first",
+}
+
 _CLUSTER_TAGS: Final = ("dray", "kind=cluster")
 _LISTED_BACKUPS_MAX: Final = 5  # for each cluster
 

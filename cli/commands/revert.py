@@ -15,6 +15,13 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray revert shop/web": "roll back to the last revision that worked",
+    "dray revert shop/web 3": "roll back to revision 3",
+    "dray revert -p shop": "undo the last `dray up` of shop",
+    "dray revert -p shop --with-data": "also undo its database migration",
+}
+
 _SECRETS_SHOWN_MAX = 10
 
 

@@ -22,6 +22,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray run shop/backup": "run the job backup now, and print its output",
+    "dray run -it shop/web sh": "open a shell in a new container of web",
+}
+
 _KEEPALIVE_COMMAND: Final = ("sleep", "86400")  # keeps the container alive for an interactive exec
 _SIGTERM_EXIT_STATUS: Final = 128 + 15  # as shells report it
 

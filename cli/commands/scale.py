@@ -11,6 +11,8 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray scale shop/web=5 shop/worker=2": "scale two services at once"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

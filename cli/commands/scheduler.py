@@ -9,6 +9,11 @@ from dray.cli.daemons import add_daemon_actions, run_daemon
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray scheduler run": "run a scheduler in the foreground",
+    "dray scheduler config": "show each setting and its source",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""

@@ -9,6 +9,8 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray schema > compose.schema.json": "save the schema for your editor"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments: there are none."""

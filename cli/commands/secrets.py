@@ -21,6 +21,13 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray secrets ls -p shop": "see which services use each secret, and its age",
+    "dray secrets show": "check the progress of a rotation",
+    "dray secrets rotate": "re-encrypt all secrets with a new key",
+    "dray secrets rotate --finish": "delete the old key",
+}
+
 CONCURRENT_REQUESTS_MAX: Final = 8
 
 

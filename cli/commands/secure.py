@@ -15,6 +15,8 @@ from dray.cli.exit_status import ExitCode
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray secure": "migrate a cluster from an external etcd to mTLS and managed etcd"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add only `--format`: the host's settings have everything that is needed."""

@@ -17,6 +17,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray start -p shop": "start all stopped services of shop"}
+
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Start the services, and wait until they run."""

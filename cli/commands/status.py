@@ -15,6 +15,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray status": "check the leader, etcd and the nodes, and list the problems",
+    "dray status --check": "exit with 1 if there is a problem",
+}
+
 _RECOVER_HINT: Final = (
     "if they are lost for good, run `dray recover-quorum` on one manager that is left"
 )

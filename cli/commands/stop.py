@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "fetch_services", "run", "scale_and_wait"]
 
+EXAMPLES = {"dray stop shop/worker": "stop one service"}
+
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Stop the services, and wait until their containers have ended."""

@@ -22,6 +22,15 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray sync add https://example.com/shop.git": "deploy shop from the branch main",
+    "dray sync ls": "show commits, errors and drift",
+    "dray sync run --force shop": "overwrite manual changes",
+    "dray sync pause shop": "deploy no commits for now",
+    "dray sync resume shop": "follow the branch again",
+    "dray sync rm shop": "stop following the branch; the project keeps running",
+}
+
 _CREDENTIAL_CHARACTERS_MAX: Final = 65_536
 # By field of `SyncCredentials`. All are files, since other users can read command lines.
 _CREDENTIAL_FLAGS: Final = {

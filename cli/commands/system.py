@@ -15,6 +15,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray system df": "show disk usage on all nodes",
+    "dray system prune --all n1": "free disk space on n1",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""

@@ -19,6 +19,14 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "print_join_command", "run"]
 
+EXAMPLES = {
+    "dray token create --ttl 1h": "create a token for workers, valid for an hour",
+    "dray token create --manager": "create a token for managers",
+    "dray token create --user eve": "create a login token for eve",
+    "dray token ls": "list the valid tokens",
+    "dray token rm ID": "revoke a token by its id in that list",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments; without an action a token is made."""

@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray top -p shop --once": "print the resource usage of shop once"}
+
 SNAPSHOT_LINES_MAX: Final = 1_000
 
 

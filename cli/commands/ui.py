@@ -28,6 +28,8 @@ __all__ = [
     "run_tui",
 ]
 
+EXAMPLES = {"dray ui nodes": "open the list of nodes"}
+
 TEXTUAL_INSTALL_COMMAND: Final = f"`{sys.executable} -m pip install 'textual>=8'`"
 REQUEST_FLUSH_DELAY_S: Final = 0.001  # lets requests go out before imports block the event loop
 FIRST_SNAPSHOT_TIMEOUT_S: Final = 0.5  # for the cluster's initial state

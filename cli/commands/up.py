@@ -24,6 +24,12 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray up": "deploy compose.yaml of this directory, and wait until it runs",
+    "dray up --dry-run": "preview the changes",
+    "dray up -f compose.yaml -f prod.yaml --pull always": "merge two files; re-resolve tags",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

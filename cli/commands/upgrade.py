@@ -17,6 +17,12 @@ from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray upgrade dray-0.2.0-linux-amd64.tar.zst": "upgrade all nodes, and follow it",
+    "dray upgrade": "show how far it is, or why it has stopped",
+    "dray upgrade --rollback": "go back to the previous release",
+}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

@@ -22,6 +22,14 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray user add eve --role deployer --project 'shop*'": "let eve deploy matching projects",
+    "dray user set eve --cpus 8 --memory 16g": "give eve a quota",
+    "dray user set ann --max-limit memory=4g": "cap each container of the tenant ann",
+    "dray user ls": "list users with their roles and quotas",
+    "dray user rm eve": "revoke eve's access",
+}
+
 _ROLES: Final = ("admin", "operator", "deployer", "tenant", "viewer")
 _NO_LIMIT_WORD: Final = "any"
 _NO_LIMIT: Final = -1  # the parsed value of that word

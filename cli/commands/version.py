@@ -23,6 +23,11 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray version": "check which nodes still need an upgrade",
+    "dray version --client": "show only this command's version, without connecting",
+}
+
 CONNECT_TIMEOUT_S: Final = 2.0
 
 

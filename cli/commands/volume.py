@@ -19,6 +19,24 @@ if TYPE_CHECKING:
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {
+    "dray volume ls -p shop --size": "list the volumes of shop with their sizes",
+    "dray volume cp ./photos shop/media:/": "copy a directory into a volume",
+    "dray volume backup shop/pgdata": "back it up to its backup target now",
+    "dray volume backup shop/media media.tar": "save a volume to a file",
+    "dray volume backups shop/pgdata": "list its backups",
+    "dray volume restore shop/pgdata --at 2h": "return to the last backup of two hours ago",
+    "dray volume restore shop/pgdata --at latest --into staging": "give staging the data",
+    "dray volume restore media.tar shop/media": "restore it from a file",
+    "dray volume verify shop/pgdata": "check that the newest backup starts",
+    "dray volume move shop/pgdata n2": "move it, with its services, to n2",
+    "dray volume fork shop/pgdata staging": "give staging a copy of the data",
+    "dray volume recover shop/pgdata": "use a replica, or start empty if there is none",
+    "dray volume recover shop/pgdata --from n2": "use the stale copy on n2 for a lost volume",
+    "dray volume cancel shop/pgdata": "end its operation, if that is stuck",
+    "dray volume rm shop/cache": "delete a volume and its data",
+}
+
 _VOLUME_METAVAR = "PROJECT/VOLUME"
 _BACKUP_TARGET_OPTIONS = ("backup_target", "at", "into", "discard_present_data", "accept_size")
 

@@ -9,6 +9,8 @@ from dray.cli.context import Context
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray watch web": "deploy web, then sync or rebuild it when its files change"}
+
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""

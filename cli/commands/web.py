@@ -11,6 +11,8 @@ from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
+EXAMPLES = {"dray web --port 7480": "serve the dashboard on a fixed port, for an SSH tunnel"}
+
 REQUIRED_MODULES: Final = ("jinja2", "leather", "starlette", "uvicorn")
 PORT_MAX: Final = 65_535
 

@@ -6,8 +6,7 @@ import argparse
 from collections import Counter
 from typing import Final
 
-from dray.cli.app import VERB_HELP_GROUPS, VERBS, _build_full_parser, _module
-from dray.cli.command_line.examples import format_examples
+from dray.cli.app import VERB_HELP_GROUPS, VERBS, _build_full_parser, _module, format_examples
 from tests.manual.markdown import table
 
 # Global flags: the page's introduction covers them.

@@ -6,8 +6,7 @@ import shlex
 
 import pytest
 
-from dray.cli.app import VERB_HELP_GROUPS, VERBS, _parser, action_help_by_name, main
-from dray.cli.command_line.examples import EXAMPLES, examples_of
+from dray.cli.app import VERB_HELP_GROUPS, VERBS, _parser, action_help_by_name, list_examples, main
 
 SHELL_OPERATORS = frozenset("()<>|;&")
 COMMANDS = [
@@ -15,6 +14,7 @@ COMMANDS = [
     for verb in VERBS
     for action in list(action_help_by_name(verb)) or [""]
 ]
+EXAMPLES = {command: list_examples(command) for command in COMMANDS}
 # These pass `--help` on to the daemon's own parser.
 PASSED_THROUGH = ("node run", "node config", "node doctor")
 
@@ -32,6 +32,8 @@ def dray_arguments(line: str) -> list[str]:
 def test_every_command_and_action_has_examples() -> None:
     """No command lacks examples, and no example belongs to a command that is gone."""
     assert sorted(name for name, examples in EXAMPLES.items() if examples) == sorted(COMMANDS)
+    listed = [line for examples in EXAMPLES.values() for line in examples]
+    assert sorted(listed) == sorted(line for verb in VERBS for line in list_examples(verb))
 
 
 @pytest.mark.parametrize("command", EXAMPLES)
@@ -51,7 +53,7 @@ def test_help_ends_with_the_examples(command: str, capsys: pytest.CaptureFixture
         main([*command.split(), "--help"], {})
     lines = capsys.readouterr().out.partition("\nexamples:\n")[2].splitlines()
     assert lines
-    assert [line.strip() for line in lines[1::2]] == list(examples_of(command))
+    assert [line.strip() for line in lines[1::2]] == list(list_examples(command))
 
 
 def test_help_lists_each_command_once_in_its_group(capsys: pytest.CaptureFixture[str]) -> None:
