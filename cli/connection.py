@@ -8,16 +8,16 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
+from dray.addresses import HostPort
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.contexts import renewal
 from dray.contexts.connection import open_connection
 from dray.contexts.store import ContextStore, config_directory
+from dray.names import TaskId
 
 if TYPE_CHECKING:
-    from dray.addresses import HostPort
     from dray.cli.context import Context
-    from dray.names import TaskId
     from dray.views import ResponseHeader
 
 __all__ = ["call_cluster", "open_client", "print_warnings", "reload_context"]

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TextIO
+from typing import TYPE_CHECKING, TextIO, TypeVar
 
 from dray.cli.settings import CliSettings, OutputFormat
+from dray.contexts.store import ContextStore, config_directory
 from dray.utils.terminal_text import escape_controls, escape_stream
 
 if TYPE_CHECKING:
     from dray.cli.views.tables import View
+    from dray.client import Client
 
 __all__ = ["Context", "print_message"]
+
+_T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +43,28 @@ class Context:
     def is_color(self) -> bool:
         """Whether output to a terminal may use colours."""
         return self.settings.is_color
+
+    @property
+    def is_table(self) -> bool:
+        """Whether results are printed for people, rather than as JSON or YAML."""
+        return self.settings.output_format in (None, OutputFormat.TABLE)
+
+    @property
+    def saved_contexts(self) -> ContextStore:
+        """The clusters that this user has logged in to."""
+        return ContextStore(config_directory(dict(self.settings.environment)))
+
+    def call(self, calls: Callable[[Client], Awaitable[_T]]) -> _T:
+        """Run calls to the cluster with `call_cluster`; gRPC is imported only now."""
+        from dray.cli.connection import call_cluster
+
+        return call_cluster(self, calls)
+
+    def unix_s(self) -> float:
+        """Return the wall-clock time, from which views compute ages."""
+        from dray.clock import SystemClock
+
+        return SystemClock().unix_s()
 
     def print_result(self, view: View) -> None:
         """Write a result in the format that was asked for, by default a table."""
@@ -68,7 +96,6 @@ def print_message(text: str, stream: TextIO) -> None:
     """Print a message with the `dray:` prefix, word-wrapped on a terminal."""
     line = f"dray: {escape_controls(text)}"
     if stream.isatty():
-        import os
         import textwrap
 
         columns = os.get_terminal_size(stream.fileno()).columns or 80  # 0: the size was never set

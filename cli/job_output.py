@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.console.status_line import StatusLine
 from dray.cli.views.log_lines import LogLineFormatter
 from dray.errors import DrayError, FailedPrecondition
+from dray.names import TaskId
 from dray.utils.terminal_text import get_raw_stream
 from dray.views import LogLine, LogPositions, LogQuery, LogStream, SlotState, WatchKind
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from dray.cli.context import Context
     from dray.client import Client
-    from dray.names import TaskId
     from dray.views import Run
 
 __all__ = ["JobRunFollower"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import Final, Protocol
 
 from dray.access.identity import REMOVED_NODE_ERROR_KEY
 from dray.addresses import HostPort
@@ -13,13 +13,11 @@ from dray.cli.connection import open_client
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.cli.wait.drained import predict_drain_problems
+from dray.client import Client, Write
 from dray.errors import DrayError, NotFound, PermissionDenied
 from dray.model import Availability
+from dray.tls import TlsFiles
 from dray.views import SlotState
-
-if TYPE_CHECKING:
-    from dray.client import Client
-    from dray.tls import TlsFiles
 
 __all__ = ["LocalNodeIdentity", "RegisteredNode", "open_registered_node"]
 
@@ -142,8 +140,6 @@ async def _is_permitted_to_drain(client: Client, node: LocalNodeIdentity) -> boo
     Raises:
         DrayError: It does not respond, or does not let us.
     """
-    from dray.client import Write
-
     with _SuppressIfRemoved():
         cluster = (await client.get_cluster_info()).cluster
         if cluster is None or cluster.cluster_id != node.cluster_id:

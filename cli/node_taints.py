@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from dray.cli.command_line.taints import edit_taints
-from dray.cli.connection import call_cluster
 from dray.cli.console.confirm import ask_yes_no
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.views.taints import TaintsView, describe_evictions, describe_update_risk, format_taint
@@ -27,7 +26,7 @@ __all__ = ["run_taint_command"]
 
 def run_taint_command(args: argparse.Namespace, context: Context) -> ExitCode:
     """List the taints; or print what the edits do to running tasks, and apply them."""
-    node = call_cluster(context, lambda client: client.get_node(args.node)).node
+    node = context.call(lambda client: client.get_node(args.node)).node
     assert node is not None
     name, current = node.record.name, node.record.taints
     if not args.taints:
@@ -39,12 +38,8 @@ def run_taint_command(args: argparse.Namespace, context: Context) -> ExitCode:
     if not added and not removed:
         print(f"node {name}: no change", file=context.out)
         return ExitCode.CONVERGED
-    evictions = call_cluster(
-        context, lambda client: _predict_evictions(client, node, wanted, added)
-    )
-    intolerant = call_cluster(
-        context, lambda client: _list_slots_without_toleration(client, name, added)
-    )
+    evictions = context.call(lambda client: _predict_evictions(client, node, wanted, added))
+    intolerant = context.call(lambda client: _list_slots_without_toleration(client, name, added))
     if evictions:
         count = pluralize(len(evictions), "task")
         print(f"node {name} has {count} without a toleration:", file=context.out)
@@ -52,7 +47,7 @@ def run_taint_command(args: argparse.Namespace, context: Context) -> ExitCode:
         if not args.dry_run and not args.yes:
             _require_confirmation(context, f"Evict {count} from {name}?")
     if not args.dry_run:
-        call_cluster(context, lambda client: _write_taints(client, node, wanted, is_dry_run=False))
+        context.call(lambda client: _write_taints(client, node, wanted, is_dry_run=False))
     for verb, taints in (("removed", removed), ("set", added)):
         for taint in taints:
             outcome = f"would be {verb}" if args.dry_run else verb

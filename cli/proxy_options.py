@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.exit_status import UsageError
 from dray.cluster.ingress import IMAGE, PROXY, ProxyOptions, proxy_options_of
 from dray.errors import DrayError, FailedPrecondition, NotFound
+from dray.names import TaskId
 from dray.views import ExecStart, SlotState, TaskTarget
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.names import TaskId
 
 __all__ = [
     "ProxySetup",

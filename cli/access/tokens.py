@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
@@ -15,14 +16,11 @@ from dray.cli.views.access import token_to_json
 from dray.clock import SystemClock
 from dray.cluster.ports import API_PORT
 from dray.errors import FailedPrecondition
-from dray.views import TokenKind
+from dray.views import JoinToken, TokenKind
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from dray.cli.context import Context
     from dray.client import Client
-    from dray.views import JoinToken
 
 __all__ = ["CreatedToken", "create_token", "pin_ca", "read_ca_public_key"]
 

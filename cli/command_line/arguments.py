@@ -4,23 +4,13 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-from typing import Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.settings import OutputFormat
 from dray.errors import InvalidRequest
 
-__all__ = [
-    "add_compose_flags",
-    "add_compose_load_flags",
-    "add_format_flag",
-    "add_ready_timeout_flag",
-    "add_wait_flags",
-    "parse_duration_s",
-    "parse_past_time",
-    "parse_revision",
-    "parse_scale_argument",
-    "parse_time",
-]
+if TYPE_CHECKING:
+    from dray.deploy.files import FileSelection
 
 DEFAULT_WAIT_TIMEOUT: Final = "5m"
 TIMESTAMP_UNIX_S_MAX: Final = (
@@ -94,6 +84,13 @@ def parse_scale_argument(text: str) -> tuple[str, int]:
     return name, int(number)
 
 
+def add_actions(parser: argparse.ArgumentParser, *, required: bool = True) -> Any:
+    """Return the subparsers of a command with actions; the chosen one is `args.action`."""
+    return parser.add_subparsers(
+        title="actions", metavar="ACTION", dest="action", required=required
+    )
+
+
 def add_format_flag(
     parser: argparse.ArgumentParser, *formats: OutputFormat, default: str | None = None
 ) -> None:
@@ -142,16 +139,34 @@ def add_compose_flags(parser: argparse.ArgumentParser) -> None:
     )
 
 
+def select_files(args: argparse.Namespace) -> FileSelection:
+    """Return what the flags of `add_compose_flags` name."""
+    from dray.deploy.files import FileSelection
+
+    return FileSelection(
+        args.files or (),
+        args.project_name,
+        args.project_directory,
+        args.env_files or (),
+        args.profiles or (),
+        args.allow_ignored,
+    )
+
+
 def add_wait_flags(parser: argparse.ArgumentParser) -> None:
     """Add `--detach` and `--timeout`."""
     parser.add_argument("-d", "--detach", action="store_true", help="do not wait for the result")
+    add_timeout_flag(parser, "how long to wait; the operation continues afterwards")
+
+
+def add_timeout_flag(parser: argparse.ArgumentParser, text: str) -> None:
+    """Add `--timeout`, with a help text to which the default is appended."""
     parser.add_argument(
         "--timeout",
         type=parse_duration_s,
         default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
         metavar="DURATION",
-        help=f"how long to wait; the operation continues afterwards "
-        f"(default: {DEFAULT_WAIT_TIMEOUT})",
+        help=f"{text} (default: {DEFAULT_WAIT_TIMEOUT})",
     )
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import re
+from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -96,14 +97,12 @@ def _query_cluster(context: Context, query: Callable[[Client], Awaitable[_T]]) -
     """
     import asyncio
 
-    from dray.cli.connection import call_cluster
-
     async def in_time(client: Client) -> _T:
         async with asyncio.timeout(RESPONSE_TIMEOUT_S):
             return await query(client)
 
     try:
-        return call_cluster(context, in_time)
+        return context.call(in_time)
     except TimeoutError as error:
         raise Unavailable("the request to the cluster timed out") from error
 
@@ -122,8 +121,6 @@ def _list_services(context: Context) -> list[str]:
 
 def _list_tasks(context: Context) -> list[str]:
     """Return the services, and the slots of those that have several."""
-    from collections import Counter
-
     services = _list_services(context)
     is_local_project = not any("/" in service for service in services)
     project = ""
@@ -179,9 +176,8 @@ def _list_projects(context: Context) -> list[str]:
 
 
 def _list_contexts(context: Context) -> list[str]:
-    from dray.contexts.store import ContextStore, config_directory
 
-    return list(ContextStore(config_directory(dict(context.settings.environment))).list_names())
+    return list(context.saved_contexts.list_names())
 
 
 CANDIDATE_LISTERS_BY_KIND: Final[Mapping[str, Callable[[Context], list[str]]]] = {

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -159,8 +159,6 @@ def _read_compose_config(
     args: argparse.Namespace, environment: dict[str, str]
 ) -> Mapping[str, Any]:
     """Return the canonical config of the selected Compose file."""
-    from dataclasses import replace
-
     from dray.access.secret_sources import SecretSources
     from dray.compose.canonical.config import read_project
     from dray.compose.types import SecretScope

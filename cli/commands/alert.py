@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import argparse
 import sys
-from typing import Any
 
-from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
+from dray.cli.command_line.arguments import add_actions, add_format_flag, parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import DrayError, ErrorCode, NotFound
 
 __all__ = ["add_arguments", "run"]
 
@@ -29,9 +29,7 @@ EXAMPLES = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     adding = actions.add_parser("add", help="add a URL that is notified of problems")
     adding.add_argument(
         "url", metavar="URL", help="an Apprise URL, or a webhook's; - reads it from standard input"
@@ -74,19 +72,17 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    from dray.cli.connection import call_cluster
     from dray.cli.views.problems import AlertTargetsView
-    from dray.clock import SystemClock
 
     if args.action == "add":
         _add_target(args, context)
     elif args.action == "ls":
-        reply = call_cluster(context, lambda client: client.list_alert_targets())
-        context.print_result(AlertTargetsView(reply, SystemClock().unix_s()))
+        reply = context.call(lambda client: client.list_alert_targets())
+        context.print_result(AlertTargetsView(reply, context.unix_s()))
     elif args.action == "test":
         return _test_targets(args.names, context)
     elif args.action == "rm":
-        call_cluster(context, lambda client: client.remove_alert_target(args.name))
+        context.call(lambda client: client.remove_alert_target(args.name))
         print(f"{args.name}: removed", file=context.out)
     else:
         _set_silence(args, context)
@@ -94,7 +90,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _add_target(args: argparse.Namespace, context: Context) -> None:
-    from dray.cli.connection import call_cluster
     from dray.views import AlertTarget
 
     if args.replace and not args.name:
@@ -103,8 +98,8 @@ def _add_target(args: argparse.Namespace, context: Context) -> None:
     target = AlertTarget(
         args.name, "", tuple(args.projects), omits_logs=args.no_logs, is_heartbeat=args.heartbeat
     )
-    added = call_cluster(
-        context, lambda client: client.set_alert_target(url, target, replace=args.replace)
+    added = context.call(
+        lambda client: client.set_alert_target(url, target, replace=args.replace)
     ).target
     assert added is not None
     text = f"{added.name}: added ({added.service_name}); `dray alert test {added.name}` tries it"
@@ -113,17 +108,14 @@ def _add_target(args: argparse.Namespace, context: Context) -> None:
 
 def _test_targets(names: list[str], context: Context) -> ExitCode:
     """Try each target, also after one has failed."""
-    from dray.cli.connection import call_cluster
-    from dray.errors import DrayError, ErrorCode, NotFound
-
     if not names:
-        names = [t.name for t in call_cluster(context, lambda c: c.list_alert_targets()).targets]
+        names = [t.name for t in context.call(lambda c: c.list_alert_targets()).targets]
     if not names:
         raise NotFound("there are no alert targets", hint="add one with `dray alert add URL`")
 
     def test(name: str) -> bool:
         try:
-            call_cluster(context, lambda client: client.test_alert_target(name))
+            context.call(lambda client: client.test_alert_target(name))
         except DrayError as error:
             if error.code is not ErrorCode.FAILED_PRECONDITION:
                 raise
@@ -137,7 +129,6 @@ def _test_targets(names: list[str], context: Context) -> ExitCode:
 
 
 def _set_silence(args: argparse.Namespace, context: Context) -> None:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.problems import format_scope
     from dray.units import format_duration
     from dray.views import Silence
@@ -146,11 +137,10 @@ def _set_silence(args: argparse.Namespace, context: Context) -> None:
     if not (project or args.node or args.all):  # an unset variable must not silence everything
         raise UsageError("the name of the project or node is empty")
     duration_s = args.duration_s if args.action == "silence" else 0.0
-    call_cluster(
-        context,
+    context.call(
         lambda client: client.set_silence(
             duration_s, project=project, service=service, node=args.node
-        ),
+        )
     )
     state = f"silenced for {format_duration(duration_s)}" if duration_s else "no longer silenced"
     print(f"{format_scope(Silence(project, service, args.node))}: {state}", file=context.out)

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Mapping
-from typing import Any, Final
+from typing import Final
 
-from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
@@ -25,9 +25,7 @@ EXAMPLES = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     add_format_flag(actions.add_parser("show", help="list the CAs, and who still needs an old one"))
     replace = actions.add_parser(
         "replace",
@@ -51,26 +49,21 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _show_cas(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.authority import AuthorityView
-    from dray.clock import SystemClock
 
-    reply = call_cluster(context, lambda client: client.get_authority())
-    context.print_result(AuthorityView(reply, SystemClock().unix_s()))
+    reply = context.call(lambda client: client.get_authority())
+    context.print_result(AuthorityView(reply, context.unix_s()))
     return ExitCode.CONVERGED
 
 
 def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
-    from dray.cli.exit_status import UsageError
     from dray.cli.views.text import pluralize
     from dray.contexts.renewal import renew_context_certificate
-    from dray.contexts.store import ContextStore, config_directory
 
     if args.force and not args.finish:
         raise UsageError("--force requires --finish")
     if not args.finish:
-        replaced = call_cluster(context, lambda client: client.replace_authority())
+        replaced = context.call(lambda client: client.replace_authority())
         new = replaced.authorities[0]
         print(f"CA {new.authority_id}: signs new certificates from now on", file=context.out)
         if replaced.managers:
@@ -86,9 +79,9 @@ def _rotate_ca(args: argparse.Namespace, context: Context) -> ExitCode:
         )
         return ExitCode.CONVERGED
     if (saved := context.settings.context) is not None:  # renew first, or this user is locked out
-        contexts = ContextStore(config_directory(dict(context.settings.environment)))
-        call_cluster(context, lambda client: renew_context_certificate(client, saved, contexts))
-    reply = call_cluster(context, lambda client: client.retire_authorities(force=args.force))
+        contexts = context.saved_contexts
+        context.call(lambda client: renew_context_certificate(client, saved, contexts))
+    reply = context.call(lambda client: client.retire_authorities(force=args.force))
     print(f"CA {reply.authorities[0].authority_id}: the only trusted one", file=context.out)
     if reply.nodes:
         context.warn(f"these nodes have to join again: {', '.join(reply.nodes)}")

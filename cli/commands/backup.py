@@ -6,6 +6,7 @@ Managers also back up automatically once a day, to /var/lib/dray/manager/backups
 from __future__ import annotations
 
 import argparse
+from pathlib import Path
 
 from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
 from dray.cli.context import Context
@@ -41,10 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Write the backup, then remove older ones if that was asked for."""
-    from pathlib import Path
-
     from dray.cli.views.text import format_size
-    from dray.clock import SystemClock
     from dray.host.layout import HostLayout
     from dray.host.store.backup import (
         backup_file_name,
@@ -55,7 +53,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.store.encryption import BackupSecret
     from dray.host.store.key_file import read_key_file
 
-    now_s = SystemClock().unix_s()
+    now_s = context.unix_s()
     path = Path(args.file)
     is_directory = path.is_dir()
     if args.keep is not None and (args.keep < 1 or not is_directory):

@@ -7,11 +7,11 @@ Keep its URL, credentials and passphrase outside the cluster: they are all that 
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from dray.cli.access.backup_target import add_target_flags
+from dray.cli.access.backup_target import add_target_flags, read_target_access
 from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
-from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -32,9 +32,7 @@ EXAMPLES = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     adding = actions.add_parser("add", help="create or open a repository, and add it as a target")
     listing = actions.add_parser("ls", help="list the targets")
     add_format_flag(listing)
@@ -75,28 +73,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    from dray.cli.connection import call_cluster
     from dray.cli.views.backups import BackupTargetsView
-    from dray.clock import SystemClock
 
     if args.action == "add":
         spec, credentials = _read_target(args)
-        call_cluster(context, lambda client: _add_target(client, context, args, spec, credentials))
+        context.call(lambda client: _add_target(client, context, args, spec, credentials))
     elif args.action == "ls":
-        reply = call_cluster(context, lambda client: client.list_backup_targets())
-        context.print_result(BackupTargetsView(reply.targets, SystemClock().unix_s()))
+        reply = context.call(lambda client: client.list_backup_targets())
+        context.print_result(BackupTargetsView(reply.targets, context.unix_s()))
     elif args.action == "rm":
-        call_cluster(
-            context, lambda client: client.remove_backup_target(args.name, force=args.force)
-        )
+        context.call(lambda client: client.remove_backup_target(args.name, force=args.force))
         print(f"{args.name}: removed; its backups stay where they are", file=context.out)
     else:
-        call_cluster(context, lambda client: _save_cluster(client, context, args.name))
+        context.call(lambda client: _save_cluster(client, context, args.name))
     return ExitCode.CONVERGED
 
 
 def _read_target(args: argparse.Namespace) -> tuple[BackupTargetSpec, BackupCredentials]:
-    from dray.cli.access.backup_target import read_target_access
     from dray.restic.location import parse_location
     from dray.views import BackupCredentials, BackupTargetSpec
 

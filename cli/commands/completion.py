@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Mapping
 from typing import Final
 
@@ -135,8 +136,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _find_long_options(text: str) -> list[str]:
     """Return the long options that appear in a help text."""
-    import re
-
     from dray.cli.app import EXAMPLES_HEADING
 
     arguments = text.partition(f"\n{EXAMPLES_HEADING}\n")[0]  # examples name other actions' options

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.command_line.arguments import add_compose_flags, add_format_flag
+from dray.cli.command_line.arguments import add_compose_flags, add_format_flag, select_files
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import OutputFormat
@@ -87,7 +88,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.command_line.targets import resolve_project
     from dray.cli.compose.deployed import fetch_deployed_spec
-    from dray.cli.connection import call_cluster
     from dray.cli.console.render import write_json_or_yaml
     from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
     from dray.compose.export import export_project, hide_sensitive_values
@@ -97,7 +97,7 @@ def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitC
             "--deployed cannot be combined with --quiet, --check, --hash or --no-interpolate"
         )
     project = args.deployed or resolve_project(args, context)
-    spec, notes = call_cluster(context, lambda client: fetch_deployed_spec(client, project))
+    spec, notes = context.call(lambda client: fetch_deployed_spec(client, project))
     config = export_project(spec)
     if args.services or args.images or args.volumes:
         _print_config(config, args, context)
@@ -115,10 +115,8 @@ def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitC
 
 
 def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dataclasses import replace
 
     from dray.access.secret_sources import SecretSources
-    from dray.cli.compose.flags import select_files
     from dray.compose.canonical.config import read_project
     from dray.compose.types import SecretScope
     from dray.deploy.files import build_load_request

@@ -6,13 +6,13 @@
 from __future__ import annotations
 
 import argparse
+import dataclasses
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.contexts.store import ContextStore, config_directory
 
 __all__ = ["add_arguments", "run"]
 
@@ -27,9 +27,7 @@ EXAMPLES = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     add_format_flag(actions.add_parser("ls", help="list the clusters that you have logged in to"))
     use = actions.add_parser("use", help="use this cluster from now on")
     use.add_argument("name", metavar="NAME")
@@ -46,15 +44,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    contexts = ContextStore(config_directory(dict(context.settings.environment)))
-    return _HANDLERS_BY_ACTION[args.action](args, context, contexts)
+    return _HANDLERS_BY_ACTION[args.action](args, context)
 
 
-def _list_contexts(_args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
+def _list_contexts(_args: argparse.Namespace, context: Context) -> ExitCode:
     saved_contexts = []
-    for name in contexts.list_names():
+    for name in context.saved_contexts.list_names():
         try:
-            saved_contexts.append(contexts.read(name))
+            saved_contexts.append(context.saved_contexts.read(name))
         except UsageError as error:
             context.warn(str(error))
     _print_contexts(saved_contexts, context)
@@ -63,17 +60,16 @@ def _list_contexts(_args: argparse.Namespace, context: Context, contexts: Contex
 
 def _print_contexts(saved_contexts: list[Any], context: Context) -> None:
     from dray.cli.views.access import ContextsView
-    from dray.clock import SystemClock
 
     current = context.settings.context
     context.print_result(
-        ContextsView(saved_contexts, current.name if current else "", SystemClock().unix_s())
+        ContextsView(saved_contexts, current.name if current else "", context.unix_s())
     )
 
 
-def _use_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
-    saved = contexts.read(args.name)
-    contexts.set_current(saved.name)
+def _use_context(args: argparse.Namespace, context: Context) -> ExitCode:
+    saved = context.saved_contexts.read(args.name)
+    context.saved_contexts.set_current(saved.name)
     print(f"context {saved.name}: in use", file=context.out)
     for variable in ("DRAY_CONTEXT", "DRAY_HOST", "DRAY_TLS_CERT"):
         if dict(context.settings.environment).get(variable):
@@ -81,10 +77,10 @@ def _use_context(args: argparse.Namespace, context: Context, contexts: ContextSt
     return ExitCode.CONVERGED
 
 
-def _select_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> Any:
+def _select_context(args: argparse.Namespace, context: Context) -> Any:
     """Return the named context, or the current one."""
     if args.name:
-        return contexts.read(args.name)
+        return context.saved_contexts.read(args.name)
     if context.settings.problem is not None:
         raise context.settings.problem
     if context.settings.context is None:
@@ -92,19 +88,18 @@ def _select_context(args: argparse.Namespace, context: Context, contexts: Contex
     return context.settings.context
 
 
-def _show_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
-    _print_contexts([_select_context(args, context, contexts)], context)
+def _show_context(args: argparse.Namespace, context: Context) -> ExitCode:
+    _print_contexts([_select_context(args, context)], context)
     return ExitCode.CONVERGED
 
 
-def _renew_context(args: argparse.Namespace, context: Context, contexts: ContextStore) -> ExitCode:
-    import dataclasses
+def _renew_context(args: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.cli.connection import call_cluster
     from dray.cli.views.text import format_timestamp
     from dray.contexts.renewal import renew_context_certificate
 
-    saved = _select_context(args, context, contexts)
+    saved = _select_context(args, context)
     if context.settings.context == saved:  # `--host` may name where the cluster is now
         saved = dataclasses.replace(saved, hosts=context.settings.hosts)
     settings = dataclasses.replace(
@@ -118,7 +113,7 @@ def _renew_context(args: argparse.Namespace, context: Context, contexts: Context
     )
     changed = call_cluster(
         dataclasses.replace(context, settings=settings),
-        lambda client: renew_context_certificate(client, saved, contexts),
+        lambda client: renew_context_certificate(client, saved, context.saved_contexts),
     )
     print(
         f"context {saved.name}: renewed until {format_timestamp(changed.cert_expires_unix_s)}",
@@ -127,18 +122,14 @@ def _renew_context(args: argparse.Namespace, context: Context, contexts: Context
     return ExitCode.CONVERGED
 
 
-def _remove_contexts(
-    args: argparse.Namespace, context: Context, contexts: ContextStore
-) -> ExitCode:
+def _remove_contexts(args: argparse.Namespace, context: Context) -> ExitCode:
     for name in args.names:
-        contexts.remove(name)
+        context.saved_contexts.remove(name)
         print(f"context {name}: removed", file=context.out)
     return ExitCode.CONVERGED
 
 
-_HANDLERS_BY_ACTION: Final[
-    Mapping[str, Callable[[argparse.Namespace, Context, ContextStore], ExitCode]]
-] = {
+_HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], ExitCode]]] = {
     "ls": _list_contexts,
     "use": _use_context,
     "show": _show_context,

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.cli.views.cost import CostView
@@ -25,15 +26,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the costs, from the nodes' `price` labels."""
-    from dray.cli.connection import call_cluster
-    from dray.cli.settings import OutputFormat
-
-    view = call_cluster(context, _fetch_costs)
+    view = context.call(_fetch_costs)
     context.print_result(view)
-    if view.price_by_removable_node and context.settings.output_format in (
-        None,
-        OutputFormat.TABLE,
-    ):
+    if view.price_by_removable_node and context.is_table:
         names, saves = (
             ", ".join(sorted(view.price_by_removable_node)),
             sum(view.price_by_removable_node.values()),
@@ -48,7 +43,6 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _fetch_costs(client: Client) -> CostView:
     from dray.cli.views.cost import compute_costs, hourly_price
-    from dray.errors import FailedPrecondition
     from dray.model import GLOBAL_KINDS, ServiceKey
     from dray.views import RebalanceGoal
 

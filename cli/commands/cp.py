@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -46,8 +47,6 @@ def parse_source_and_target(
     Raises:
         UsageError: Both are local, or neither is; `example` is the hint.
     """
-    from dray.cli.exit_status import UsageError
-
     source, target = _parse_remote_path(args.source), _parse_remote_path(args.target)
     if (source is None) == (target is None):
         raise UsageError(
@@ -72,7 +71,6 @@ async def _copy_files(
     source: tuple[str, str] | None,
     target: tuple[str, str] | None,
 ) -> ExitCode:
-    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import open_client
     from dray.views import CopyOptions, TaskTarget
 
@@ -94,8 +92,6 @@ async def copy_and_report(
     is_out: bool,
 ) -> None:
     """Copy between a local path and the target in `options`, and print the size."""
-    from pathlib import Path
-
     from dray.cli.archives import copy_from_container, copy_to_container
 
     if is_out:

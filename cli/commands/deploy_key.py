@@ -8,15 +8,18 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag
+from dray.addresses import ADDRESSES_MAX, HostPort, is_loopback, parse_host_port, parse_host_ports
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.cluster.ports import API_PORT
 from dray.errors import InvalidRequest, UsageError
 
 if TYPE_CHECKING:
-    from dray.addresses import HostPort
     from dray.views import OidcRule
 
 __all__ = ["add_arguments", "run"]
@@ -35,9 +38,7 @@ _RULE_FLAGS: Final = (
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     add = actions.add_parser("add", help="create a key for a user, and print it once")
     add.add_argument("user", metavar="USER", help="user that it logs in as; see `dray user add`")
     add.add_argument("--description", default="", metavar="TEXT", help="what it is for")
@@ -78,8 +79,6 @@ def _add_rule_flags(parser: argparse.ArgumentParser) -> None:
 
 
 def _parse_addresses(text: str) -> tuple[HostPort, ...]:
-    from dray.addresses import parse_host_ports
-    from dray.cluster.ports import API_PORT
 
     try:
         return parse_host_ports(text, API_PORT)
@@ -97,18 +96,15 @@ def _add_key(args: argparse.Namespace, context: Context) -> None:
     from dray.access.deploy_key import DeployCredential
     from dray.access.token import Token
     from dray.cli.access.tokens import pin_ca, read_ca_public_key
-    from dray.cli.connection import call_cluster
     from dray.cli.views.deploy_keys import describe_next_step, key_to_json
-    from dray.clock import SystemClock
 
     rule = _build_rule(args)
     token = Token.new(read_ca_public_key(context))
-    certificate = token.derive_ca(SystemClock().unix_s()).pem
-    reply = call_cluster(
-        context,
+    certificate = token.derive_ca(context.unix_s()).pem
+    reply = context.call(
         lambda client: client.create_deploy_key(
             certificate, args.user, description=args.description, oidc=rule
-        ),
+        )
     )
     assert reply.key is not None
     hosts = args.address or _choose_addresses(context, reply.header.scheduler_addresses)
@@ -121,14 +117,11 @@ def _add_key(args: argparse.Namespace, context: Context) -> None:
 
 def _choose_addresses(context: Context, running: tuple[str, ...]) -> tuple[HostPort, ...]:
     """Return this user's addresses, which may be public ones, and those of all schedulers."""
-    from dray.addresses import ADDRESSES_MAX, is_loopback, parse_host_port
-
     hosts = tuple(dict.fromkeys((*context.settings.hosts, *map(parse_host_port, running))))
     return (tuple(host for host in hosts if not is_loopback(host.host)) or hosts)[:ADDRESSES_MAX]
 
 
 def _build_rule(args: argparse.Namespace) -> OidcRule | None:
-    from pathlib import Path
 
     from dray.tls import read_authority
     from dray.views import OidcProvider, OidcRule
@@ -158,22 +151,18 @@ def _build_rule(args: argparse.Namespace) -> OidcRule | None:
 
 
 def _list_keys(_args: argparse.Namespace, context: Context) -> None:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.deploy_keys import DeployKeysView
-    from dray.clock import SystemClock
 
-    reply = call_cluster(context, lambda client: client.list_deploy_keys())
-    context.print_result(DeployKeysView(reply.keys, SystemClock().unix_s()))
+    reply = context.call(lambda client: client.list_deploy_keys())
+    context.print_result(DeployKeysView(reply.keys, context.unix_s()))
 
 
 def _revoke_keys(args: argparse.Namespace, context: Context) -> None:
-    from functools import partial
 
-    from dray.cli.connection import call_cluster
     from dray.client import Client
 
     for key_id in args.ids:
-        call_cluster(context, partial(Client.remove_deploy_key, key_id=key_id))
+        context.call(partial(Client.remove_deploy_key, key_id=key_id))
         print(f"deploy key {key_id}: revoked", file=context.out)
 
 

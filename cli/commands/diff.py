@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.command_line.arguments import add_format_flag, parse_revision
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -36,16 +36,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the differences, and which of them replace tasks."""
-    from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import call_cluster
     from dray.cli.views.changes import DiffView
 
     name = parse_target(args.service, args, context, has_slot=False)
-    reply = call_cluster(
-        context,
+    reply = context.call(
         lambda client: client.diff_revisions(
             name.project, name.service, args.from_revision, args.to_revision
-        ),
+        )
     )
     context.print_result(DiffView(reply.from_revision, reply.to_revision, reply.changes))
     return ExitCode.CONVERGED

@@ -35,8 +35,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the answer; exit with 1 unless it is NOERROR."""
-    from dray.cli.connection import call_cluster
-    from dray.cli.settings import OutputFormat
     from dray.cli.views.details import DnsView
     from dray.views import DnsQuery
 
@@ -46,9 +44,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         with contextlib.suppress(NoProjectError):
             project = resolve_project(args, context)
     query = DnsQuery(args.name, args.type.upper(), project, service)
-    reply = call_cluster(context, lambda client: client.explain_dns(query, args.node))
+    reply = context.call(lambda client: client.explain_dns(query, args.node))
     view = DnsView(reply)
-    if context.settings.output_format in (None, OutputFormat.TABLE):
+    if context.is_table:
         context.out.writelines(f"{line}\n" for line in view.lines())
     context.print_result(view)
     answered = reply.answer is not None and reply.answer.code == "NOERROR"

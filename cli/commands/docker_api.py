@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import DrayError
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Sequence
 
     from dray.node.settings import NodeSettings
 
@@ -55,7 +56,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Serve until a signal comes."""
     import asyncio
 
-    from dray.cli.exit_status import UsageError
     from dray.docker_api.listening import listen_on_unix_socket
 
     if args.listeners:
@@ -89,7 +89,6 @@ async def _serve_socket(
     from dray.docker_api.engine import EngineProxy
     from dray.docker_api.gate import AccessGate
     from dray.docker_api.serving import DockerApi
-    from dray.errors import DrayError
     from dray.views import EngineAccess
 
     _cancel_on_signals()

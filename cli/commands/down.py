@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.command_line.arguments import add_wait_flags
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_services
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import NotFound, Unimplemented
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from dray.client import Client, Write
 
 __all__ = ["add_arguments", "remove_services", "run"]
@@ -51,8 +51,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Remove the project, and wait until its last task has ended."""
     import asyncio
-
-    from dray.cli.command_line.targets import parse_services
 
     project, services = parse_services(args.services, args, context)
     return asyncio.run(_remove_project_or_services(args, context, project, services))
@@ -108,7 +106,6 @@ async def remove_services(
         DrayError: There is none of that name, or the schedulers cannot do it yet.
     """
     from dray.client import Write
-    from dray.errors import NotFound, Unimplemented
     from dray.model import ProjectSpec
 
     write = write or Write()
@@ -134,7 +131,6 @@ async def _remove_services_and_wait(
     import asyncio
 
     from dray.cli.console.status_line import StatusLine
-    from dray.cli.exit_status import UsageError
     from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.deploy.removed import wait_until_tasks_gone
 

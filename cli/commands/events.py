@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from dray.cli.command_line.arguments import add_format_flag, parse_past_time
 from dray.cli.command_line.targets import add_project_flags, parse_target, project_from_flags
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 from dray.utils.terminal_text import escape_line
 
 if TYPE_CHECKING:
@@ -61,10 +61,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the newest events that match, the oldest of them first."""
     import asyncio
 
-    from dray.cli.connection import call_cluster
-    from dray.cli.exit_status import UsageError
     from dray.cli.views.lists import EventsView
-    from dray.clock import SystemClock
     from dray.model import EventLevel
 
     if not 1 <= args.tail <= TAIL_EVENTS_MAX:
@@ -77,8 +74,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         project, args.service = name.project, name.service
     else:
         project = project_from_flags(args, context)
-    reply = call_cluster(
-        context,
+    reply = context.call(
         lambda client: client.list_events(
             project=project,
             service=args.service,
@@ -86,9 +82,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             level_min=EventLevel.WARNING if args.warnings else EventLevel.INFO,
             since_unix_s=args.since,
             items_max=args.tail,
-        ),
+        )
     )
-    context.print_result(EventsView(tuple(reversed(reply.events)), SystemClock().unix_s()))
+    context.print_result(EventsView(tuple(reversed(reply.events)), context.unix_s()))
     if not is_followed:
         return ExitCode.CONVERGED
     last = max((event.sequence for event in reply.events), default=0)
@@ -98,12 +94,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def follow(args: argparse.Namespace, context: Context, project: str, last: int) -> ExitCode:
     """Print the events that follow a given one, a line each, until Ctrl-C."""
     from dray.cli.connection import open_client
-    from dray.cli.settings import OutputFormat
     from dray.cli.views.lists import EventsView
     from dray.cli.views.text import enum_name
     from dray.views import WatchKind
 
-    is_structured = context.settings.output_format not in (None, OutputFormat.TABLE)
+    is_structured = not context.is_table
     is_caught_up = bool(last)
     async with open_client(context) as client:
         async for reply in client.watch([WatchKind.EVENT], project, is_patient=True):

@@ -6,8 +6,9 @@ import argparse
 import sys
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
+from dray.cli.exit_status import UsageError
 
 if TYPE_CHECKING:
     from dray.views import ExecStart
@@ -58,18 +59,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> int:
     """Run the command attached to this terminal, and return its exit status."""
-    import asyncio
-
-    from dray.cli.exit_status import UsageError
-
     if not args.command:
         raise UsageError("no command was given", hint="dray exec SERVICE COMMAND …")
     has_tty = not args.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
-    return asyncio.run(_exec_in_container(_build_exec_request(args, context, has_tty), context))
+    from dray.cli.console.terminal import run_attached
+
+    start = _build_exec_request(args, context, has_tty)
+    return context.call(lambda client: run_attached(client, start))
 
 
 def _build_exec_request(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
-    from dray.cli.command_line.targets import parse_target
     from dray.cli.console.terminal import terminal_size
     from dray.views import ExecStart, TaskTarget
 
@@ -86,11 +85,3 @@ def _build_exec_request(args: argparse.Namespace, context: Context, has_tty: boo
         privileged=args.privileged,
         size=terminal_size() if has_tty else None,
     )
-
-
-async def _exec_in_container(start: ExecStart, context: Context) -> int:
-    from dray.cli.connection import open_client
-    from dray.cli.console.terminal import run_attached
-
-    async with open_client(context) as client:
-        return await run_attached(client, start)

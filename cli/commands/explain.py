@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
@@ -32,20 +32,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Explain what is pending, node by node, and what is restarting, by its last attempts."""
-    from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import call_cluster
-    from dray.cli.exit_status import UsageError
-    from dray.cli.settings import OutputFormat
     from dray.cli.views.details import ExplainView
 
     if not 0 <= args.lines <= LOG_LINES_MAX:
         raise UsageError(f"--lines takes 0 to {LOG_LINES_MAX}, not {args.lines}")
     name = parse_target(args.service, args, context, has_slot=False)
-    reply = call_cluster(
-        context, lambda client: client.explain_service(name.project, name.service, args.lines)
+    reply = context.call(
+        lambda client: client.explain_service(name.project, name.service, args.lines)
     )
     view = ExplainView(reply)
-    if context.settings.output_format in (None, OutputFormat.TABLE):
+    if context.is_table:
         context.out.writelines(f"{line}\n" for line in view.lines())
     else:
         context.print_result(view)

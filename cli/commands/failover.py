@@ -7,6 +7,7 @@ import argparse
 from dray.cli.command_line.arguments import parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import FailedPrecondition
 
 __all__ = ["add_arguments", "run"]
 
@@ -34,18 +35,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Set the delays that are given, and print both."""
-    from dray.cli.connection import call_cluster
-    from dray.errors import FailedPrecondition
     from dray.units import format_duration
 
     if args.delay is None and args.zone_delay is None:
-        cluster = call_cluster(context, lambda client: client.get_cluster_info()).cluster
+        cluster = context.call(lambda client: client.get_cluster_info()).cluster
     else:
-        cluster = call_cluster(
-            context,
+        cluster = context.call(
             lambda api: api.update_cluster(
                 failover_delay_s=args.delay, zone_failover_delay_s=args.zone_delay
-            ),
+            )
         ).cluster
     assert cluster is not None, "every response names the cluster"
     print(f"failover delay: {format_duration(cluster.failover_delay_s)}", file=context.out)

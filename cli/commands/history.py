@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -25,22 +25,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the revisions, newest first, with what runs and what has failed."""
     import asyncio
 
-    from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import HistoryView
-    from dray.clock import SystemClock
 
     name = parse_target(args.service, args, context, has_slot=False)
-    listed, running, current = call_cluster(
-        context,
+    listed, running, current = context.call(
         lambda client: asyncio.gather(
             client.list_revisions(name.project, name.service),
             client.list_tasks(name.project, [name.service]),
             client.get_service(name.project, name.service),
-        ),
+        )
     )
     rollout = current.service.rollout if current.service else None
-    context.print_result(
-        HistoryView(listed.revisions, SystemClock().unix_s(), running.tasks, rollout)
-    )
+    context.print_result(HistoryView(listed.revisions, context.unix_s(), running.tasks, rollout))
     return ExitCode.CONVERGED

@@ -21,13 +21,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Query the nodes, and list each image once."""
-    from dray.cli.connection import call_cluster
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import ImagesView
-    from dray.clock import SystemClock
 
-    inventory = call_cluster(context, lambda client: fetch_inventory(client, args.nodes))
-    context.print_result(ImagesView(inventory.storage_by_node, SystemClock().unix_s()))
+    inventory = context.call(lambda client: fetch_inventory(client, args.nodes))
+    context.print_result(ImagesView(inventory.storage_by_node, context.unix_s()))
     for line in inventory.skipped_node_messages:
         context.warn(f"warning: {line}")
     return ExitCode.CONVERGED

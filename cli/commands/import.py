@@ -6,12 +6,16 @@ import argparse
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import DEFAULT_WAIT_TIMEOUT, add_format_flag, parse_duration_s
+from dray.cli.command_line.arguments import (
+    add_actions,
+    add_format_flag,
+    add_timeout_flag,
+)
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
-from dray.cli.settings import OutputFormat
+from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import DrayError
 
 if TYPE_CHECKING:
     from dray.cli.swarm.importing import CompletedMigrationStep
@@ -30,9 +34,7 @@ _FOLDER: Final = "swarm"
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add an action for each supported source; there is only `swarm`."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     swarm = actions.add_parser(
         "swarm", help="write the stacks of a Docker Swarm as Compose files, with a plan of the move"
     )
@@ -57,13 +59,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="SOCKET",
         help=f"Docker Engine of a manager of the Swarm (default: {_DEFAULT_DOCKER_HOST})",
     )
-    swarm.add_argument(
-        "--timeout",
-        type=parse_duration_s,
-        default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
-        metavar="DURATION",
-        help="how long a stack may take to start; after that, the Swarm runs it again "
-        f"(default: {DEFAULT_WAIT_TIMEOUT})",
+    add_timeout_flag(
+        swarm, "how long a stack may take to start; after that, the Swarm runs it again"
     )
     add_format_flag(swarm)
 
@@ -71,8 +68,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Read the Swarm, write its files, show the plan, and carry it out if asked to."""
     import asyncio
-
-    from dray.cli.exit_status import UsageError
 
     if not args.docker_host.startswith("unix:///"):
         raise UsageError(f"--docker-host {args.docker_host} must have the form unix:///PATH")
@@ -142,7 +137,7 @@ async def _report_steps(context: Context, moving: AsyncIterator[CompletedMigrati
     """Report migrated stacks: at once as text, or at the end in structured formats."""
     from dray.cli.views.swarm import SwarmMigratedView
 
-    is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
+    is_plain = not context.is_table
     moved = []
     try:
         async for step in moving:
@@ -158,7 +153,6 @@ async def _report_steps(context: Context, moving: AsyncIterator[CompletedMigrati
 async def _fetch_nodes(context: Context, *, is_needed: bool) -> Sequence[Node]:
     """Return the cluster's nodes; none if a cluster is optional and does not exist yet."""
     from dray.cli.connection import open_client
-    from dray.errors import DrayError
 
     try:
         async with open_client(context) as client:

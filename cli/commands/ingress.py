@@ -11,9 +11,10 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
+from dray.cli.command_line.arguments import add_actions, add_format_flag, add_wait_flags
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import NotFound
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -33,9 +34,7 @@ EXAMPLES = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     enable = actions.add_parser(
         "enable", help="run proxies, or change their settings; they use the ports 80 and 443"
     )
@@ -188,7 +187,6 @@ async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
         NotFound: There is no node of that name; nothing was changed.
     """
     from dray.cluster.ingress import NODE_LABEL
-    from dray.errors import NotFound
 
     records = [node.record for node in (await client.list_nodes()).nodes]
     if missing := sorted(names - {record.name for record in records}):
@@ -202,12 +200,10 @@ async def _label_proxy_nodes(client: Client, names: frozenset[str]) -> None:
 
 
 def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.ingress import IngressView
-    from dray.clock import SystemClock
 
-    reply = call_cluster(context, lambda client: client.get_ingress())
-    context.print_result(IngressView(reply, SystemClock().unix_s()))
+    reply = context.call(lambda client: client.get_ingress())
+    context.print_result(IngressView(reply, context.unix_s()))
     if not reply.is_enabled:
         context.warn("ingress is not enabled: run `dray ingress enable`")
     return ExitCode.CONVERGED
@@ -215,25 +211,20 @@ def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _renew_certificates(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.certificate_renewal import renew_certificates
-    from dray.cli.connection import call_cluster
-    from dray.cli.exit_status import UsageError
 
     if args.hosts and args.all:
         raise UsageError("give either host names or --all")
     timeout_s = None if args.detach else args.timeout
-    return call_cluster(
-        context,
+    return context.call(
         lambda client: renew_certificates(
             client, context, args.hosts, is_all=args.all, timeout_s=timeout_s
-        ),
+        )
     )
 
 
 def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
-    from dray.errors import NotFound
 
-    reply = call_cluster(context, lambda client: client.get_ingress())
+    reply = context.call(lambda client: client.get_ingress())
     if not reply.authority:
         raise NotFound(
             "the ingress CA does not exist yet",
@@ -245,14 +236,13 @@ def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _disable_ingress(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.commands import down
-    from dray.cli.connection import call_cluster
     from dray.cli.ingress_on_demand import clear_on_demand_label
     from dray.cluster.ingress import PROXY
 
     async def cancel_on_demand(client: Client) -> bool:
         return await clear_on_demand_label(client) and not (await client.get_ingress()).is_enabled
 
-    if call_cluster(context, cancel_on_demand):
+    if context.call(cancel_on_demand):
         print("ingress is disabled: `dray up` no longer enables it", file=context.out)
         return ExitCode.CONVERGED
     args.services, args.project_name, args.volumes = [], PROXY.project, False

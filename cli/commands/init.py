@@ -10,15 +10,17 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
+from dray.addresses import HostPort
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.commands.join import add_host_flags, prepare_host_setup
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.remote.flags import add_ssh_flags
+from dray.cluster.ports import API_PORT
+from dray.contexts.store import ContextStore
 from dray.errors import AlreadyExists
 
 if TYPE_CHECKING:
-    from dray.contexts.store import ContextStore
     from dray.host.setup import CreatedCluster, HostOptions
 
 __all__ = ["add_arguments", "cluster_to_json", "run", "save_admin_context"]
@@ -153,9 +155,7 @@ def _bootstrap_host(args: argparse.Namespace, context: Context) -> ExitCode:
     """Bootstrap a cluster on this host, and print how others join."""
     import asyncio
 
-    from dray.contexts.store import ContextStore, config_directory
-
-    contexts = ContextStore(config_directory(dict(context.settings.environment)))
+    contexts = context.saved_contexts
     contexts.check_writable()
     ranges = (args.range_cidr, args.vip_range_cidr, args.node_prefix_length)
 
@@ -189,9 +189,7 @@ def cluster_to_json(created: CreatedCluster, worker: str, manager: str) -> dict[
 
 def save_admin_context(contexts: ContextStore, made: CreatedCluster, name: str) -> None:
     """Save a context for the cluster's first admin on this host."""
-    from dray.addresses import HostPort
     from dray.cli.access.saving import save_login_context
-    from dray.cluster.ports import API_PORT
     from dray.host.setup import ADMIN_USER_NAME
     from dray.views import Role, User
 

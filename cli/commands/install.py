@@ -7,11 +7,13 @@ and the daemons use. A node keeps running its current release, unless you add --
 from __future__ import annotations
 
 import argparse
+import os
 from pathlib import Path
 
 from dray.cli.command_line.arguments import add_ready_timeout_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import FailedPrecondition, UsageError
 
 __all__ = ["add_arguments", "run"]
 
@@ -45,10 +47,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Install the bundle, and activate it if that is safe or was requested."""
     import asyncio
-    import os
 
     from dray.bundle.running import find_running_bundle
-    from dray.errors import FailedPrecondition, UsageError
     from dray.host.installation import is_node, restart_daemons, switch_release
     from dray.host.layout import HostLayout
     from dray.host.releases import install_release, read_current_release

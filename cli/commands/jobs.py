@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_services, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -28,18 +28,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the jobs of one project or of all."""
-    from dray.cli.command_line.targets import parse_services, project_from_flags
-    from dray.cli.connection import call_cluster
     from dray.cli.views.jobs import JobsView
-    from dray.clock import SystemClock
 
     services: list[str] = []
     if args.services:
         project, services = parse_services(args.services, args, context)
     else:
         project = project_from_flags(args, context)
-    reply = call_cluster(context, lambda client: client.list_jobs(project, services))
-    context.print_result(
-        JobsView(reply.jobs, SystemClock().unix_s(), shows_all_runs=bool(services))
-    )
+    reply = context.call(lambda client: client.list_jobs(project, services))
+    context.print_result(JobsView(reply.jobs, context.unix_s(), shows_all_runs=bool(services)))
     return ExitCode.CONVERGED

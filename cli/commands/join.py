@@ -8,11 +8,15 @@ its containers keep running.
 from __future__ import annotations
 
 import argparse
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from dray.addresses import parse_host_ports
 from dray.cli.command_line.arguments import parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cluster.ports import API_PORT
+from dray.errors import InvalidRequest
 
 if TYPE_CHECKING:
     from dray.host.legacy_membership import LegacyNode
@@ -91,13 +95,9 @@ def add_host_flags(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join the cluster, and print this node's role."""
     import asyncio
-    from dataclasses import replace
 
-    from dray.addresses import parse_host_ports
     from dray.cli.access.token_input import read_token
     from dray.client.joining import choose_scheduler, wait_for_scheduler
-    from dray.cluster.ports import API_PORT
-    from dray.errors import InvalidRequest
     from dray.host.clone_guard import refuse_if_clone
     from dray.host.layout import HostLayout
     from dray.host.legacy_membership import read_legacy_node

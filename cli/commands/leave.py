@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import argparse
+import os
+import sys
+from functools import partial
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import DEFAULT_WAIT_TIMEOUT, parse_duration_s
+from dray.cli.command_line.arguments import add_timeout_flag
+from dray.cli.console.confirm import ask_yes_no
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.host.layout import HostLayout
@@ -26,13 +31,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="leave without waiting for tasks to move, even if this ends the cluster",
     )
-    parser.add_argument(
-        "--timeout",
-        type=parse_duration_s,
-        default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
-        metavar="DURATION",
-        help=f"how long to wait for tasks to move to other nodes (default: {DEFAULT_WAIT_TIMEOUT})",
-    )
+    add_timeout_flag(parser, "how long to wait for tasks to move to other nodes")
     parser.add_argument(
         "--volumes",
         action="store_true",
@@ -49,10 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Inspect the node, ask for confirmation, and remove it from the cluster."""
     import asyncio
-    import os
-    import sys
 
-    from dray.errors import FailedPrecondition
     from dray.host.clone_guard import find_original_node_address
     from dray.host.layout import HostLayout
     from dray.host.removal import existing_dray_paths
@@ -85,13 +81,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         )
     if sys.stdin.isatty() and not args.yes:
         lost = " and volumes" if args.volumes else ""
-        print(
-            f"Stop dray's containers{lost} here, and leave the cluster? [y/N] ",
-            end="",
-            file=context.err,
-            flush=True,
-        )
-        if sys.stdin.readline().strip().lower() not in {"y", "yes"}:
+        if not ask_yes_no(context, f"Stop dray's containers{lost} here, and leave the cluster?"):
             return ExitCode.REFUSED
     result = asyncio.run(leaving.leave())
     _print_cleanup_result(context, node, result)
@@ -150,7 +140,6 @@ class _LeavingNode:
             return await leave_cluster(self._build_leave_actions(registration), options)
 
     def _build_leave_actions(self, registry: NodeRegistration | None) -> LeaveActions:
-        from functools import partial
 
         from dray.host.leaving import LeaveActions
         from dray.host.live_restore import undo_live_restore

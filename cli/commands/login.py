@@ -9,13 +9,15 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
+from dray.addresses import HostPort, parse_host_port
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cluster.ports import API_PORT
+from dray.contexts.store import ContextStore, validate_context_name
+from dray.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from dray.addresses import HostPort
     from dray.client.joining import JoinResult
-    from dray.contexts.store import ContextStore
     from dray.views import User
 
 __all__ = ["add_arguments", "open_context_store", "redeem_login_token", "run"]
@@ -36,10 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join, save the context and use it."""
-    from dray.addresses import parse_host_port
     from dray.cli.access.token_input import read_token
-    from dray.cluster.ports import API_PORT
-    from dray.errors import InvalidRequest
 
     try:
         address = parse_host_port(args.address, API_PORT)
@@ -52,11 +51,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def open_context_store(context: Context, name: str | None) -> ContextStore:
     """Return the user's contexts, and check that one can be saved before a token is used up."""
-    from dray.contexts.store import ContextStore, config_directory, validate_context_name
-
     if name is not None:
         validate_context_name(name)
-    contexts = ContextStore(config_directory(dict(context.settings.environment)))
+    contexts = context.saved_contexts
     contexts.check_writable()
     return contexts
 
@@ -67,10 +64,8 @@ def redeem_login_token(
     """Exchange a token for a certificate, save it as the current context, and print the result."""
     import asyncio
 
-    from dray.addresses import parse_host_port
     from dray.cli.access.saving import fetch_user, save_login_context
     from dray.client.joining import join_with_token
-    from dray.cluster.ports import API_PORT
 
     async def log_in() -> tuple[JoinResult, User | None]:
         admitted = await join_with_token(address, token)

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import argparse
+from collections import deque
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from dray.addresses import HostPort
 from dray.cli.command_line.arguments import parse_past_time
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target, resolve_project
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 from dray.utils.terminal_text import get_raw_stream
 
 if TYPE_CHECKING:
-    from dray.addresses import HostPort
     from dray.views import LogLine, LogQuery, RouteStatus, StreamLogsResponse
 
 __all__ = ["add_arguments", "run"]
@@ -121,9 +123,6 @@ async def _print_logs(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the access log: the last matching requests, or new ones with `--follow`."""
-    from collections import deque
-    from dataclasses import replace
-
     from dray.cli.connection import open_client
     from dray.cli.views.access_log import AccessLogFormatter
     from dray.cluster.ingress import PROXY
@@ -193,8 +192,6 @@ async def _stream_log_lines(
 
 
 def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
-    from dray.cli.command_line.targets import parse_target, resolve_project
-    from dray.cli.exit_status import UsageError
     from dray.views import LogQuery
 
     names = [parse_target(text, args, context) for text in args.services]

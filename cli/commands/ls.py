@@ -20,10 +20,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Show every project with its slots by state."""
-    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import ProjectsView
-    from dray.clock import SystemClock
 
-    reply = call_cluster(context, lambda client: client.list_projects())
-    context.print_result(ProjectsView(reply.projects, SystemClock().unix_s()))
+    reply = context.call(lambda client: client.list_projects())
+    context.print_result(ProjectsView(reply.projects, context.unix_s()))
     return ExitCode.CONVERGED

@@ -7,11 +7,17 @@ Containers and their connections are not interrupted.
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING, Any, Final
+import contextlib
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
+from dray.cli.command_line.arguments import (
+    add_actions,
+    add_format_flag,
+    add_timeout_flag,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -29,14 +35,11 @@ EXAMPLES = {
 }
 
 POLL_INTERVAL_S: Final = 0.5
-DEFAULT_TIMEOUT_S: Final = 300.0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     add_format_flag(actions.add_parser("status", help="show whether traffic is encrypted"))
     encrypt = actions.add_parser("encrypt", help="switch encryption on or off")
     extent = encrypt.add_mutually_exclusive_group()
@@ -63,30 +66,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
             action="store_true",
             help="skip disconnected nodes, whose containers are cut off until they return",
         )
-        action.add_argument(
-            "--timeout",
-            type=parse_duration_s,
-            default=DEFAULT_TIMEOUT_S,
-            metavar="DURATION",
-            help="how long to wait; the change then continues (default: 5m)",
-        )
+        add_timeout_flag(action, "how long to wait; the change then continues")
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action, and print the state."""
-    from dray.cli.connection import call_cluster
     from dray.cli.views.network import EncryptionView
-    from dray.clock import SystemClock
 
     if args.action == "status":
-        state = call_cluster(context, _fetch_state)
-        context.print_result(EncryptionView(state, SystemClock().unix_s()))
+        state = context.call(_fetch_state)
+        context.print_result(EncryptionView(state, context.unix_s()))
     elif args.action == "ipv6":
-        range6 = call_cluster(context, lambda client: _switch_ipv6(client, args.state))
+        range6 = context.call(lambda client: _switch_ipv6(client, args.state))
         print(f"IPv6 is on; its range is {range6}" if range6 else "IPv6 is off", file=context.out)
     else:
-        state = call_cluster(context, lambda client: _change(client, args, context))
-        print(EncryptionView(state, SystemClock().unix_s()).describe_traffic(), file=context.out)
+        state = context.call(lambda client: _change(client, args, context))
+        print(EncryptionView(state, context.unix_s()).describe_traffic(), file=context.out)
     return ExitCode.CONVERGED
 
 
@@ -96,8 +91,6 @@ async def _switch_ipv6(client: Client, state: str | None) -> str:
     Raises:
         FailedPrecondition: The leader ignored the request.
     """
-    from dray.errors import FailedPrecondition
-
     if state is None:
         cluster = (await client.get_cluster_info()).cluster
     else:
@@ -125,11 +118,8 @@ async def _change(client: Client, args: argparse.Namespace, context: Context) ->
         FailedPrecondition: It was abandoned.
         DeadlineExceeded: It is still in progress.
     """
-    import contextlib
-
     from dray.cli.views.network import describe_progress
     from dray.clock import SystemClock
-    from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
     from dray.model import EncryptionPhase
     from dray.utils.polling import poll
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.remote.flags import add_node_add_arguments, validate_node_add_arguments
+from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -48,9 +50,7 @@ _DAEMON_ACTION_HELP: Final = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     listing = actions.add_parser("ls", help="list nodes")
     add_format_flag(listing)
     add_node_add_arguments(actions.add_parser("add", help="set up hosts over ssh, and join them"))
@@ -144,11 +144,10 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 
 def _list_nodes(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import NodesView
     from dray.cli.views.text import enum_name
 
-    reply = call_cluster(context, lambda client: client.list_nodes())
+    reply = context.call(lambda client: client.list_nodes())
     if reply.header.is_observed is False:
         context.warn("there is no leader, so the state of nodes is unknown")
     context.print_result(NodesView(reply.nodes))
@@ -169,10 +168,9 @@ def _add_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _list_gossip_members(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import MembersView
 
-    reply = call_cluster(context, lambda client: client.list_members(args.node))
+    reply = context.call(lambda client: client.list_members(args.node))
     context.print_result(MembersView(reply.members))
     return ExitCode.CONVERGED
 
@@ -181,9 +179,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
     """Return the action that sets the availability of nodes."""
 
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
-        from functools import partial
 
-        from dray.cli.connection import call_cluster
         from dray.cli.wait.drained import predict_drain_problems
         from dray.model import Availability
 
@@ -191,7 +187,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
         for node in args.nodes:
             is_drained = wanted is Availability.DRAIN
             predict = partial(predict_drain_problems, node=node)
-            problems = call_cluster(context, predict) if is_drained else ()
+            problems = context.call(predict) if is_drained else ()
             _update_node(context, node, availability=wanted)
             print(f"node {node}: {wanted.name.lower()}", file=context.out)
             for problem in filter(None, problems):
@@ -202,7 +198,6 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
 
 
 def _edit_labels(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.exit_status import UsageError
 
     labels: dict[str, str] = {}
     removed: list[str] = []
@@ -221,17 +216,15 @@ def _edit_labels(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _edit_protected_labels(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
-    from dray.errors import FailedPrecondition
 
     added = [key for key in args.keys if not key.endswith("-")]
     removed = [key[:-1] for key in args.keys if key.endswith("-")]
     if args.keys:
-        cluster = call_cluster(
-            context, lambda api: api.update_cluster(protect_labels=added, unprotect_labels=removed)
+        cluster = context.call(
+            lambda api: api.update_cluster(protect_labels=added, unprotect_labels=removed)
         ).cluster
     else:
-        cluster = call_cluster(context, lambda client: client.get_cluster_info()).cluster
+        cluster = context.call(lambda client: client.get_cluster_info()).cluster
     assert cluster is not None, "every response names the cluster"
     if added and not cluster.protected_labels:
         raise FailedPrecondition(
@@ -248,27 +241,22 @@ def _edit_taints(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _update_node(context: Context, node: str, **changes: Any) -> None:
-    from dray.cli.connection import call_cluster
 
-    call_cluster(context, lambda client: client.update_node(node, **changes))
+    context.call(lambda client: client.update_node(node, **changes))
 
 
 def _remove_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
+
+    from dray.client import Client
 
     for node in args.nodes:
-
-        async def remove(client: Client, node: str = node) -> Any:
-            return await client.remove_node(node, force=args.force)
-
-        reply = call_cluster(context, remove)
+        reply = context.call(partial(Client.remove_node, node=node, force=args.force))
         moved = f"; {len(reply.moved)} tasks start elsewhere" if reply.moved else ""
         print(f"node {node}: removed{moved}", file=context.out)
     return ExitCode.CONVERGED
 
 
 def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.lists import OrphansView
 
     async def find(client: Client) -> Any:
@@ -277,7 +265,7 @@ def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitC
             return [(name, (await client.remove_orphans(name)).orphans) for name in names]
         return [(name, (await client.get_node(name)).orphans) for name in names]
 
-    orphans_by_node = call_cluster(context, find)
+    orphans_by_node = context.call(find)
     context.print_result(OrphansView(orphans_by_node))
     count = sum(len(orphans) for _, orphans in orphans_by_node)
     if args.remove:
@@ -288,9 +276,8 @@ def _list_or_remove_orphans(args: argparse.Namespace, context: Context) -> ExitC
 
 
 def _rotate_gossip_key(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
 
-    reply = call_cluster(context, lambda client: client.rotate_gossip_key())
+    reply = context.call(lambda client: client.rotate_gossip_key())
     older = [str(key_id) for key_id in reply.key_ids if key_id != reply.key_id]
     also = f"; nodes still accept {', '.join(older)}" if older else ""
     print(f"gossip now encrypts with key {reply.key_id}{also}", file=context.out)

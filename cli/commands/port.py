@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
     from dray.model import PublishedPort
@@ -32,16 +32,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print one address per line; without a port argument, prefixed by its container port."""
-    from dray.cli.command_line.targets import parse_target
-    from dray.cli.connection import call_cluster
-    from dray.cli.exit_status import UsageError
-
     number, slash, protocol = (args.port or "").partition("/")
     if args.port and not (number.isdecimal() and bool(slash) is bool(protocol)):
         raise UsageError(f"{args.port!r} is not a port", hint="write 80 or 53/udp")
     protocol = protocol or args.protocol or ("tcp" if args.port else "")
     name = parse_target(args.service, args, context, has_slot=False)
-    reply = call_cluster(context, lambda client: client.get_service(name.project, name.service))
+    reply = context.call(lambda client: client.get_service(name.project, name.service))
     ports = reply.service.record.spec.ports if reply.service else ()
     matching = [
         port

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import DrayError, FailedPrecondition, PermissionDenied
 
 if TYPE_CHECKING:
     import asyncio
 
     from dray.client import Client
-    from dray.errors import PermissionDenied
     from dray.views import TaskTarget
 
 __all__ = ["PortPair", "add_arguments", "parse_port_pair", "run"]
@@ -72,7 +73,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Listen, and forward every connection to the container."""
     import asyncio
 
-    from dray.cli.command_line.targets import parse_target
     from dray.views import TaskTarget
 
     name = parse_target(args.target, args, context)
@@ -84,7 +84,6 @@ async def _forward_ports(
     args: argparse.Namespace, context: Context, target: TaskTarget
 ) -> ExitCode:
     import asyncio
-    import contextlib
     import signal
 
     from dray.cli.connection import open_client
@@ -146,8 +145,6 @@ class _ForwardedConnections:
         """
         import asyncio
 
-        from dray.errors import FailedPrecondition
-
         def take(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             task = asyncio.create_task(
                 self._forward_connection(wanted.container_port, reader, writer)
@@ -168,9 +165,6 @@ class _ForwardedConnections:
         self, port: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         """Forward one connection until it closes."""
-        import contextlib
-
-        from dray.errors import DrayError, PermissionDenied
         from dray.views import PortTarget
 
         try:
@@ -194,7 +188,6 @@ class _ForwardedConnections:
 
 
 async def _read_chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
-    import contextlib
 
     with contextlib.suppress(ConnectionError):  # report a reset to the node as end of input
         while chunk := await reader.read(CHUNK_BYTES):

@@ -13,7 +13,7 @@ from dray.cli.command_line.targets import (
     resolve_project,
 )
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
@@ -57,10 +57,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show every slot: what it runs, where, and why not."""
-    from dray.cli.connection import call_cluster
-    from dray.cli.exit_status import UsageError
     from dray.cli.views.tasks import TasksView, container_ids
-    from dray.clock import SystemClock
 
     services = args.services
     if services:
@@ -72,15 +69,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     else:
         # The ids are piped to commands that stop containers, so list one project, as Compose does.
         project = (resolve_project if args.quiet else project_from_flags)(args, context)
-    reply = call_cluster(
-        context,
+    reply = context.call(
         lambda client: client.list_tasks(
             project,
             services,
             node=args.node,
             with_ended=args.all,
             with_history=args.all and not args.quiet,
-        ),
+        )
     )
     if reply.header.is_observed is False:
         context.warn("there is no leader, so the state of tasks is unknown")
@@ -88,5 +84,5 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         ids = container_ids(reply.tasks, with_ended=args.all)
         context.out.writelines(f"{container_id}\n" for container_id in ids)
         return ExitCode.CONVERGED
-    context.print_result(TasksView(reply.tasks, SystemClock().unix_s()))
+    context.print_result(TasksView(reply.tasks, context.unix_s()))
     return ExitCode.CONVERGED

@@ -7,11 +7,18 @@ one of them, then `dray readdress ADDRESS`, with that manager's new address, on 
 from __future__ import annotations
 
 import argparse
+import os
+import sys
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from dray.addresses import HostPort, parse_host_port
 from dray.cli.commands.join import add_nat_flag
+from dray.cli.console.confirm import ask_yes_no
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cluster.ports import API_PORT
+from dray.errors import FailedPrecondition, InvalidRequest
 
 if TYPE_CHECKING:
     from dray.host.readdressing import ReaddressResult
@@ -51,11 +58,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Register the node's new address with the cluster, and print it."""
     import asyncio
-    import os
 
-    from dray.addresses import HostPort, parse_host_port
-    from dray.cluster.ports import API_PORT
-    from dray.errors import FailedPrecondition, InvalidRequest
     from dray.host.layout import HostLayout
     from dray.host.readdressing import HostReaddresser
     from dray.host.supervision.services import detect_service_manager
@@ -89,27 +92,18 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _confirm_without_other_managers(others: str, context: Context) -> bool:
     """Ask for confirmation: this node cannot know what the other managers have done."""
-    import sys
-
     if not sys.stdin.isatty():
         return True
-    print(
+    return ask_yes_no(
+        context,
         f"{others}: are you sure that none of them runs at a new address? If one is, this "
-        "would create a second cluster. Continue without them? [y/N] ",
-        end="",
-        file=context.err,
-        flush=True,
+        "would create a second cluster. Continue without them?",
     )
-    return sys.stdin.readline().strip().lower() in {"y", "yes"}
 
 
 def _update_saved_contexts(result: ReaddressResult, context: Context) -> None:
     """Update the calling user's contexts to the cluster's new address."""
-    from dataclasses import replace
-
-    from dray.contexts.store import ContextStore, config_directory
-
-    contexts = ContextStore(config_directory(dict(context.settings.environment)))
+    contexts = context.saved_contexts
     for name in contexts.list_names():
         try:
             saved = contexts.read(name)

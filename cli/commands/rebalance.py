@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -61,7 +61,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Plan, apply, stop or configure rebalancing; by default, print the planned moves."""
-    from dray.cli.exit_status import UsageError
     from dray.views import RebalanceGoal
 
     if not 1 <= args.moves <= MOVES_MAX:
@@ -81,13 +80,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _show_plan(args: argparse.Namespace, context: Context, goal: RebalanceGoal) -> ExitCode:
-    from dray.cli.connection import call_cluster
-    from dray.cli.settings import OutputFormat
     from dray.cli.views.changes import PlanView
 
-    reply = call_cluster(context, lambda client: client.plan_rebalance(goal, args.moves))
+    reply = context.call(lambda client: client.plan_rebalance(goal, args.moves))
     context.print_result(PlanView(reply.moves))
-    if context.settings.output_format in (None, OutputFormat.TABLE):
+    if context.is_table:
         freed = ", ".join(reply.freed_nodes)
         print(f"{len(reply.moves)} moves" + (f"; empties {freed}" if freed else ""))
     return ExitCode.CONVERGED
@@ -108,7 +105,6 @@ async def _start_rebalancing(
 
 
 def _stop_rebalancing(context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.text import pluralize
 
     async def stop(client: Client) -> int:
@@ -116,22 +112,20 @@ def _stop_rebalancing(context: Context) -> ExitCode:
         run = (await client.get_rebalancing()).run
         return len(run.moves) if run is not None else 0
 
-    moving_count = call_cluster(context, stop)
+    moving_count = context.call(stop)
     print(f"no more moves start; {pluralize(moving_count, 'task')} still moving", file=context.out)
     return ExitCode.CONVERGED
 
 
 def _set_automatic_mode(context: Context, settings: RebalanceSettings) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.text import enum_name
 
-    call_cluster(context, lambda client: client.update_rebalancing(settings=settings))
+    context.call(lambda client: client.update_rebalancing(settings=settings))
     print(f"automatic rebalancing: {enum_name(settings.mode)}", file=context.out)
     return ExitCode.CONVERGED
 
 
 def _parse_automatic_settings(args: argparse.Namespace, goal: RebalanceGoal) -> RebalanceSettings:
-    from dray.cli.exit_status import UsageError
     from dray.model import RebalanceMode
     from dray.views import RebalanceSettings
 

@@ -7,9 +7,11 @@ stay valid. `dray events` and the scheduler's log record the recovery.
 from __future__ import annotations
 
 import argparse
+import os
 
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import FailedPrecondition
 
 __all__ = ["add_arguments", "run"]
 
@@ -26,10 +28,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Create a token through the local etcd, and log in with it."""
     import asyncio
-    import os
 
     from dray.cli.commands.login import open_context_store, redeem_login_token
-    from dray.errors import FailedPrecondition
 
     if os.geteuid() != 0:
         raise FailedPrecondition(

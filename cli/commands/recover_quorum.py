@@ -7,9 +7,13 @@ back, they stop instead of forming a second cluster.
 from __future__ import annotations
 
 import argparse
+import os
+import sys
 
+from dray.cli.console.confirm import ask_yes_no
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import FailedPrecondition
 
 __all__ = ["add_arguments", "run"]
 
@@ -24,10 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Make this manager the only one, and print the next steps."""
     import asyncio
-    import os
-    import sys
 
-    from dray.errors import FailedPrecondition
     from dray.host.layout import HostLayout
     from dray.host.readdressing import HostReaddresser
     from dray.host.supervision.services import detect_service_manager
@@ -40,11 +41,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     def confirm(others: str) -> bool:
         lost.append(others)
-        if args.yes:
-            return True
-        question = f"Continue without {others}? Make sure that they are switched off. [y/N] "
-        print(question, end="", file=context.err, flush=True)
-        return sys.stdin.readline().strip().lower() in {"y", "yes"}
+        question = f"Continue without {others}? Make sure that they are switched off."
+        return args.yes or ask_yes_no(context, question)
 
     layout = HostLayout()
     steps = HostReaddresser(layout, detect_service_manager(layout), context.warn, confirm)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_services
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -35,7 +35,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _restart_services(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import parse_services
     from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait

@@ -13,17 +13,19 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import dataclasses
+from collections.abc import Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from dray.addresses import is_ip
 from dray.cli.access.backup_target import add_target_flags, list_target_flags, read_target_access
 from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from pathlib import Path
-
     from dray.host.store.encryption import BackupSecret
     from dray.restic.repository import Snapshot
 
@@ -72,11 +74,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Restore the cluster, and print the next steps."""
     import socket
     import tempfile
-    from pathlib import Path
 
-    from dray.addresses import is_ip
     from dray.cli.views.text import format_timestamp
-    from dray.clock import SystemClock
     from dray.host.layout import HostLayout
     from dray.host.store.restore import restore_backup
     from dray.host.store.settings import read_member_name_and_address
@@ -98,7 +97,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             directory = stack.enter_context(tempfile.TemporaryDirectory(prefix="dray-restore-"))
             path, secret = _fetch_backup(args, context, Path(directory))
         restored = restore_backup(
-            path, secret, layout, name=name, address=address, now_unix_s=SystemClock().unix_s()
+            path, secret, layout, name=name, address=address, now_unix_s=context.unix_s()
         )
     made = format_timestamp(restored.backup_created_unix_s)
     print(f"the cluster is restored as it was at {made}", file=context.out)
@@ -122,7 +121,6 @@ def _check_source(args: argparse.Namespace) -> None:
 
 
 def _read_secret(args: argparse.Namespace, path: Path, own_key_file: Path) -> BackupSecret:
-    from pathlib import Path
 
     from dray.host.store.encryption import is_encrypted_with_key
     from dray.host.store.key_file import read_key_file
@@ -139,14 +137,11 @@ def _read_secret(args: argparse.Namespace, path: Path, own_key_file: Path) -> Ba
 def _fetch_backup(args: argparse.Namespace, context: Context, directory: Path) -> tuple[Path, str]:
     """Download the chosen backup into a directory; return the file and its passphrase."""
     import asyncio
-    import dataclasses
-    from pathlib import Path
 
-    from dray.clock import SystemClock
     from dray.restic.repository import Repository
     from dray.restic.selection import parse_moment
 
-    moment = parse_moment("latest" if args.at is None else args.at, SystemClock().unix_s())
+    moment = parse_moment("latest" if args.at is None else args.at, context.unix_s())
     access = read_target_access(args, args.url, "")  # before the prompt, so that typos fail first
     passphrase = read_passphrase(args.passphrase_file, is_new=False)
     repository = Repository(dataclasses.replace(access, password=passphrase), directory / "restic")
@@ -162,7 +157,6 @@ def _fetch_backup(args: argparse.Namespace, context: Context, directory: Path) -
 def _choose_snapshot(snapshots: Sequence[Snapshot], moment: float | str, url: str) -> Snapshot:
     from dray.cluster.backup_instances import read_instance_id
     from dray.cluster.backup_tags import parse_tags
-    from dray.errors import NotFound
     from dray.restic.selection import select_snapshot
 
     if not snapshots:

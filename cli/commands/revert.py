@@ -6,7 +6,7 @@ import argparse
 from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import add_format_flag, add_wait_flags, parse_revision
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -64,7 +64,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait
@@ -78,7 +77,6 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
 
 
 async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import project_from_flags
     from dray.cli.connection import open_client
     from dray.cli.console.confirm import require_confirmation
     from dray.cli.storage.snapshots import revert_with_data

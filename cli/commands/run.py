@@ -10,7 +10,7 @@ import contextlib
 import sys
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.commands import daemon
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
@@ -91,7 +91,6 @@ async def _run_service(args: argparse.Namespace, context: Context) -> int:
     import asyncio
     import signal
 
-    from dray.cli.command_line.targets import parse_target
     from dray.cli.connection import open_client
     from dray.cli.job_output import JobRunFollower
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
-from dray.cli.command_line.targets import add_project_flags
+from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 __all__ = ["add_arguments", "run"]
 
@@ -50,8 +50,6 @@ async def _scale_services(args: argparse.Namespace, context: Context) -> ExitCod
 
 
 def _parse_replica_counts(args: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:
-    from dray.cli.command_line.targets import parse_target
-    from dray.cli.exit_status import UsageError
 
     projects: set[str] = set()
     replicas: dict[str, int] = {}

@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.command_line.targets import add_project_flags, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import NotFound
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -33,9 +35,7 @@ CONCURRENT_REQUESTS_MAX: Final = 8
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     listing = actions.add_parser(
         "ls", help="list secrets, their ages and the services that use them; never their values"
     )
@@ -58,22 +58,17 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _list_secrets(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.secrets import SecretsView, list_secrets
-    from dray.clock import SystemClock
 
     project = project_from_flags(args, context)
-    projects = call_cluster(context, lambda client: _fetch_projects(client, project))
-    context.print_result(SecretsView(list_secrets(projects), SystemClock().unix_s()))
+    projects = context.call(lambda client: _fetch_projects(client, project))
+    context.print_result(SecretsView(list_secrets(projects), context.unix_s()))
     return ExitCode.CONVERGED
 
 
 async def _fetch_projects(client: Client, project: str) -> list[GetProjectResponse]:
     """Return one project with the times of its secrets; for an empty name, all projects."""
     import asyncio
-    from functools import partial
-
-    from dray.errors import NotFound
 
     fetch = partial(client.get_project, with_environment=False, with_secret_times=True)
     if project:
@@ -91,23 +86,20 @@ async def _fetch_projects(client: Client, project: str) -> list[GetProjectRespon
 
 
 def _show_encryption_keys(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.secrets_keys import SecretsKeysView
-    from dray.clock import SystemClock
 
-    reply = call_cluster(context, lambda client: client.get_secrets_keys())
-    context.print_result(SecretsKeysView(reply, SystemClock().unix_s()))
+    reply = context.call(lambda client: client.get_secrets_keys())
+    context.print_result(SecretsKeysView(reply, context.unix_s()))
     return ExitCode.CONVERGED
 
 
 def _rotate_encryption_key(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
 
     if args.finish:
-        kept = call_cluster(context, lambda client: client.retire_secrets_keys()).keys[0]
+        kept = context.call(lambda client: client.retire_secrets_keys()).keys[0]
         print(f"key {kept.number:08x}: the only key now", file=context.out)
         return ExitCode.CONVERGED
-    new = call_cluster(context, lambda client: client.rotate_secrets_key()).keys[0]
+    new = context.call(lambda client: client.rotate_secrets_key()).keys[0]
     print(f"key {new.number:08x}: encrypts as soon as all schedulers have it", file=context.out)
     context.warn(
         "when `dray secrets show` says that nothing is left: `dray secrets rotate "

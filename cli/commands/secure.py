@@ -12,6 +12,7 @@ import argparse
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import FailedPrecondition
 
 __all__ = ["add_arguments", "run"]
 
@@ -28,8 +29,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     from dray.cli.commands.init import cluster_to_json, save_admin_context
-    from dray.contexts.store import ContextStore, config_directory
-    from dray.errors import FailedPrecondition
     from dray.host.layout import HostLayout
     from dray.host.legacy_membership import read_legacy_node
     from dray.host.setup import ADMIN_USER_NAME, CreatedCluster, HostOptions, HostSetup
@@ -42,7 +41,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             "this host is not a node of a cluster with an external etcd",
             hint="`dray init` creates a cluster that has certificates from the start",
         )
-    contexts = ContextStore(config_directory(dict(context.settings.environment)))
+    contexts = context.saved_contexts
     contexts.check_writable()
 
     async def secure() -> tuple[CreatedCluster, str, str, tuple[str, ...]]:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from dray.cli.commands.stop import add_arguments
+from dray.cli.command_line.targets import parse_services
+from dray.cli.commands.stop import add_arguments, fetch_services, scale_and_wait
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from dray.client import Client
     from dray.model import ServiceRecord
 
@@ -24,8 +24,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Start the services, and wait until they run."""
     import asyncio
 
-    from dray.cli.command_line.targets import parse_services
-
     project, names = parse_services(args.services, args, context)
     return asyncio.run(_start_services(args, context, project, names))
 
@@ -33,7 +31,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _start_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
-    from dray.cli.commands.stop import fetch_services, scale_and_wait
     from dray.cli.connection import open_client
     from dray.cli.wait.converged import wait_and_report_outcome
     from dray.deploy.rollout.progress import RolloutTracker

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import argparse
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.cluster.ports import STORE_PORT
+from dray.errors import DeadlineExceeded, DrayError, ErrorCode, Unavailable
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -45,14 +48,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the status; the exit status says whether there is a leader with quorum."""
-    from dataclasses import replace
-
-    from dray.cli.connection import call_cluster
     from dray.cli.views.details import StatusView
     from dray.cli.views.problems import ProblemsView
-    from dray.clock import SystemClock
-    from dray.cluster.ports import STORE_PORT
-    from dray.errors import DeadlineExceeded, Unavailable
 
     problems: tuple[Problem, ...] | None = None
 
@@ -64,14 +61,14 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         return status
 
     try:
-        reply = call_cluster(context, fetch)
+        reply = context.call(fetch)
     except (Unavailable, DeadlineExceeded) as error:
         if context.settings.context is not None:  # a scheduler does not start without quorum
             error.hint = "; ".join(filter(None, (error.hint, _NO_SCHEDULER_HINT)))
         raise
     if is_lost := _has_lost_quorum(reply):  # nobody can record that the leader's lease expired
         reply = replace(reply, leader=None)
-    now_s, listed = SystemClock().unix_s(), problems or ()
+    now_s, listed = context.unix_s(), problems or ()
     context.print_result(
         ProblemsView(listed, now_s) if args.history else StatusView(reply, now_s, listed)
     )
@@ -87,8 +84,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _fetch_problems(client: Client, *, with_ended: bool) -> tuple[Problem, ...] | None:
     """Return the problems; None: no leader has reported them."""
-    from dray.errors import DrayError, ErrorCode
-
     try:
         reply = await client.list_problems(with_ended=with_ended)
     except DrayError as error:

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
+from dray.cli.command_line.targets import parse_services
 from dray.cli.commands.restart import add_arguments
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from dray.cli.views.changes import ChangesView
     from dray.client import Client
     from dray.model import ServiceSpec
@@ -26,8 +27,6 @@ EXAMPLES = {"dray stop shop/worker": "stop one service"}
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Stop the services, and wait until their containers have ended."""
     import asyncio
-
-    from dray.cli.command_line.targets import parse_services
 
     project, names = parse_services(args.services, args, context)
     return asyncio.run(_stop_services(args, context, project, names))
@@ -95,7 +94,6 @@ async def _scale_to_zero(
 ) -> ChangesView | None:
     """Stop services and suspend schedules in one write; None: all are stopped already."""
     from dray.cli.views.changes import ChangesView
-    from dray.errors import FailedPrecondition
 
     replicas = {name: 0 for name, spec in specs.items() if not spec.is_stopped}
     if not replicas:
@@ -154,7 +152,6 @@ async def _list_scheduled_runs(
 
 
 async def _list_jobs(client: Client, project: str) -> tuple[Job, ...]:
-    from dray.errors import DrayError, ErrorCode
 
     try:
         return (await client.list_jobs(project)).jobs
@@ -169,7 +166,6 @@ def _active_runs(job: Job) -> list[Run]:
 
 
 async def _stop_runs(client: Client, context: Context, project: str, runs: list[str]) -> None:
-    from dray.errors import NotFound
 
     for name in runs:
         with contextlib.suppress(NotFound):  # it has just ended
@@ -208,8 +204,6 @@ async def fetch_services(client: Client, project: str, names: list[str]) -> dict
     Raises:
         NotFound: There is no such service.
     """
-    from dray.errors import NotFound
-
     listed = (await client.list_services(project)).services
     services = {service.record.spec.name: service for service in listed}
     if missing := [name for name in names if name not in services]:

@@ -8,10 +8,16 @@ shown as drift, and stay until the next deployment.
 from __future__ import annotations
 
 import argparse
+import re
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag, add_wait_flags, parse_duration_s
+from dray.cli.command_line.arguments import (
+    add_actions,
+    add_format_flag,
+    add_wait_flags,
+    parse_duration_s,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.errors import UsageError
@@ -45,9 +51,7 @@ _CREDENTIAL_FLAGS: Final = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     adding = actions.add_parser("add", help="deploy a project from a branch, now and on each push")
     _add_source_flags(adding)
     _add_credential_flags(adding)
@@ -108,15 +112,12 @@ def _add_credential_flags(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
-    from dray.cli.connection import call_cluster
-
     handler = _HANDLERS_BY_ACTION[args.action]
-    return call_cluster(context, lambda client: handler(client, args, context))
+    return context.call(lambda client: handler(client, args, context))
 
 
 async def _add_sync(client: Client, args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
-    import re
 
     from dray.views import SyncSpec
 

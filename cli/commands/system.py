@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING, Any
+import sys
+from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
     from dray.cli.storage.core import NodePrunePlan
@@ -23,9 +24,7 @@ EXAMPLES = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     usage = actions.add_parser(
         "df", help="show the disk space of images, volumes and build caches on each node"
     )
@@ -62,13 +61,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import DiskUsageView
 
-    inventory = call_cluster(
-        context, lambda client: fetch_inventory(client, args.nodes, with_sizes=True)
-    )
+    inventory = context.call(lambda client: fetch_inventory(client, args.nodes, with_sizes=True))
     context.print_result(DiskUsageView(inventory.storage_by_node))
     for line in inventory.skipped_node_messages:
         context.warn(f"warning: {line}")
@@ -77,11 +73,7 @@ def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     """List what would be removed, ask for confirmation, and remove exactly that."""
-    import sys
-
-    from dray.cli.connection import call_cluster
     from dray.cli.console.confirm import ask_yes_no
-    from dray.cli.exit_status import UsageError
     from dray.cli.storage.core import plan_prune
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.storage.pruning import execute_prune_plans, fetch_needed_images
@@ -96,7 +88,7 @@ def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
         )
         return prunes, inventory.skipped_node_messages
 
-    prunes, missing = call_cluster(context, plan)
+    prunes, missing = context.call(plan)
     for line in missing:
         context.warn(f"warning: {line}")
     if not prunes:
@@ -113,7 +105,7 @@ def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
             raise UsageError("confirmation is needed, and this is not a terminal", hint="add --yes")
         if not ask_yes_no(context, f"Remove all of this from {where}? It frees at least {freed}."):
             return ExitCode.REFUSED
-    problems = call_cluster(context, lambda client: execute_prune_plans(client, prunes))
+    problems = context.call(lambda client: execute_prune_plans(client, prunes))
     for line in problems:
         context.warn(f"warning: {line}")
     if problems:

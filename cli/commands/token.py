@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
+from dray.cli.command_line.arguments import add_actions, add_format_flag, parse_duration_s
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -31,7 +32,7 @@ EXAMPLES = {
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments; without an action a token is made."""
     _add_create_options(parser)
-    actions: Any = parser.add_subparsers(title="actions", metavar="ACTION", dest="action")
+    actions = add_actions(parser, required=False)
     _add_create_options(
         actions.add_parser("create", help="create a token; the same as `dray token` alone")
     )
@@ -90,14 +91,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _create_token(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.tokens import create_token, read_ca_public_key
-    from dray.cli.connection import call_cluster
     from dray.views import TokenKind
 
     user = getattr(args, "user", "")
     kind = TokenKind.MANAGER if getattr(args, "manager", False) else TokenKind.WORKER
     ca_key = read_ca_public_key(context)
-    created = call_cluster(
-        context,
+    created = context.call(
         lambda client: create_token(
             client,
             ca_key,
@@ -107,7 +106,7 @@ def _create_token(args: argparse.Namespace, context: Context) -> ExitCode:
             ttl_s=getattr(args, "ttl", None),
             uses_max=getattr(args, "uses", None),
             hosts=context.settings.hosts,
-        ),
+        )
     )
     context.print_text(created.secret_text, created.to_json(), getattr(args, "format", None))
     if context.err.isatty():
@@ -127,23 +126,19 @@ def print_join_command(made: CreatedToken, context: Context) -> None:
 
 
 def _list_tokens(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.access import TokensView
-    from dray.clock import SystemClock
 
-    reply = call_cluster(context, lambda client: client.list_tokens())
-    context.print_result(TokensView(reply.tokens, SystemClock().unix_s()))
+    reply = context.call(lambda client: client.list_tokens())
+    context.print_result(TokensView(reply.tokens, context.unix_s()))
     return ExitCode.CONVERGED
 
 
 def _revoke_tokens(args: argparse.Namespace, context: Context) -> ExitCode:
-    from functools import partial
 
-    from dray.cli.connection import call_cluster
     from dray.client import Client
 
     for token_id in args.tokens:
-        call_cluster(context, partial(Client.remove_token, token_id=token_id))
+        context.call(partial(Client.remove_token, token_id=token_id))
         print(f"token {token_id}: revoked", file=context.out)
     return ExitCode.CONVERGED
 

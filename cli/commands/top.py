@@ -34,7 +34,6 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         is_textual_installed,
         run_tui,
     )
-    from dray.cli.connection import call_cluster
 
     project = project_from_flags(args, context)
     if not args.once and is_terminal():
@@ -43,14 +42,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
             return asyncio.run(run_tui(context, project, PageKind.USE))
         context.warn(f"this is a snapshot; to follow it live: {TEXTUAL_INSTALL_COMMAND}")
-    call_cluster(context, lambda client: _print_usage_snapshot(client, context, project))
+    context.call(lambda client: _print_usage_snapshot(client, context, project))
     return ExitCode.CONVERGED
 
 
 async def _print_usage_snapshot(client: Client, context: Context, project: str) -> None:
     from dray.cli.console.top import render_top_screen
     from dray.cli.views.top import TopState
-    from dray.clock import SystemClock
     from dray.utils.rich_console import EscapingConsole
     from dray.views import WatchKind
 
@@ -60,4 +58,4 @@ async def _print_usage_snapshot(client: Client, context: Context, project: str) 
         if reply.is_complete:
             break
     console = EscapingConsole(context.out, no_color=not context.settings.is_color)
-    console.print(render_top_screen(state, SNAPSHOT_LINES_MAX, SystemClock().unix_s()))
+    console.print(render_top_screen(state, SNAPSHOT_LINES_MAX, context.unix_s()))

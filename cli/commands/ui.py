@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Any, Final
 from dray.cli.command_line.targets import add_project_flags, project_from_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.settings import CliSettings
 
 if TYPE_CHECKING:
-    from dray.cli.settings import CliSettings
     from dray.cli.ui.core.locations import PageKind
     from dray.cli.ui.startup_screen import StartupScreen
     from dray.views import GetClusterInfoResponse

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import sys
+from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import (
@@ -11,9 +14,10 @@ from dray.cli.command_line.arguments import (
     add_wait_flags,
     parse_duration_s,
     parse_scale_argument,
+    select_files,
 )
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.exit_status import ExitCode, UsageError
 from dray.errors import InvalidCompose
 
 if TYPE_CHECKING:
@@ -108,7 +112,6 @@ def run(args: argparse.Namespace, context: Context) -> int:
     _normalize_pull_flag(args)
     if not args.watch:
         return _deploy(args, context)
-    from dray.cli.exit_status import UsageError
     from dray.cli.watching.loop import watch_files
 
     if args.dry_run or args.detach:
@@ -122,8 +125,6 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 def _normalize_pull_flag(args: argparse.Namespace) -> None:
     """Treat a word after --pull that is not a policy as a service, as in `up --pull web`."""
-    from dray.cli.exit_status import UsageError
-
     pull = getattr(args, "pull", "")
     if pull in ("never", "build", "policy"):
         raise UsageError(
@@ -138,11 +139,7 @@ def _load_watch_rules(
     args: argparse.Namespace, context: Context
 ) -> tuple[str, tuple[WatchRule, ...]]:
     """Return the project's name and its watch rules."""
-    from dataclasses import replace
-    from pathlib import Path
-
     from dray.access.secret_sources import SecretSources
-    from dray.cli.compose.flags import select_files
     from dray.cli.watching.core import parse_watch_rules
     from dray.compose import Rejected, load
     from dray.compose.types import SecretScope
@@ -162,8 +159,6 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
     """Load the files, apply the project, and wait for it."""
     import asyncio
 
-    from dray.cli.compose.flags import select_files
-    from dray.cli.connection import call_cluster
     from dray.deploy.deployment import Deployment
     from dray.deploy.options import DeployOptions
 
@@ -185,7 +180,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         deployment = Deployment(select_files(args), options, environment, context)
         if args.watch:
             _add_restart_files(deployment)
-        source_change = call_cluster(context, deployment.prepare)
+        source_change = context.call(deployment.prepare)
     except InvalidCompose as error:
         for problem in error.problems:
             context.warn(problem)
@@ -200,8 +195,6 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
 
 def _add_restart_files(deployment: Deployment) -> None:
     """Add the files that `sync+restart` rules have containers start with."""
-    from dataclasses import replace
-
     from dray.cli.watching.core import parse_watch_rules
     from dray.cli.watching.restart_files import with_sync_restart_files
 
@@ -213,8 +206,6 @@ def _add_restart_files(deployment: Deployment) -> None:
 
 def _confirm_source_change(args: argparse.Namespace, context: Context, change: str) -> bool:
     """Return whether to replace a project that came from other files; only a terminal is asked."""
-    import sys
-
     from dray.cli.console.confirm import ask_yes_no
 
     context.warn(f"warning: {change}")
@@ -257,7 +248,6 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 def _print_dry_run_plan(
     context: Context, spec: ProjectSpec, reply: ApplyProjectResponse
 ) -> ExitCode:
-    from dray.cli.settings import OutputFormat
     from dray.cli.views.changes import (
         PlanView,
         change_lines,
@@ -276,7 +266,7 @@ def _print_dry_run_plan(
         if action.slot.project == project or action.kind is not PlannedActionKind.CREATE
     ]
     view = PlanView(actions, unplaced)
-    if context.settings.output_format in (None, OutputFormat.TABLE):
+    if context.is_table:
         lines = [
             *change_lines(project, reply.services),
             *update_batch_lines(spec, reply.services),

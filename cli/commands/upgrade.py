@@ -51,7 +51,6 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Start an upgrade or a rollback and follow it, or show the latest one."""
-    from dray.cli.connection import call_cluster
     from dray.cli.upgrading.command import fetch_upgrade, run_upgrade
     from dray.cli.views.upgrades import UpgradeView
 
@@ -62,7 +61,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if not args.bundles and (args.ssh is not None or (args.ready_timeout and not args.rollback)):
         raise UsageError("name a bundle first", hint="dray upgrade BUNDLE --ssh root")
     if args.bundles or args.rollback:
-        call_cluster(context, lambda client: run_upgrade(client, args, context))
+        context.call(lambda client: run_upgrade(client, args, context))
     else:
-        context.print_result(UpgradeView(call_cluster(context, fetch_upgrade)))
+        context.print_result(UpgradeView(context.call(fetch_upgrade)))
     return ExitCode.CONVERGED

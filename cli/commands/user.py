@@ -6,13 +6,15 @@
 from __future__ import annotations
 
 import argparse
+import dataclasses
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
-from dray.errors import InvalidRequest
+from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import AlreadyExists, InvalidRequest, NotFound, RevisionConflict
 
 if TYPE_CHECKING:
     from dray.cli.access.tokens import CreatedToken
@@ -37,9 +39,7 @@ _NO_LIMIT: Final = -1  # the parsed value of that word
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     add = actions.add_parser("add", help="add a user, and print the command to log in with, once")
     change = actions.add_parser("set", help="change what a user may do, at once")
     for action in (add, change):
@@ -165,11 +165,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.access.tokens import create_token, read_ca_public_key
-    from dray.cli.connection import call_cluster
     from dray.cli.views.access import describe_permissions
     from dray.cli.views.text import format_age
     from dray.client import Write
-    from dray.errors import AlreadyExists, RevisionConflict
     from dray.views import Role, TokenKind, User
 
     ca_key = read_ca_public_key(context)
@@ -197,7 +195,7 @@ def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
         created = await create_token(client, ca_key, TokenKind.USER, user=user.name, hosts=hosts)
         return created, stored
 
-    created, stored = call_cluster(context, add)
+    created, stored = context.call(add)
     validity = format_age(created.token.created_unix_s, created.token.expires_unix_s)
     permissions = describe_permissions(stored)
     context.warn(f"{user.name} may {permissions}. To log in, once, within {validity}:")
@@ -206,11 +204,7 @@ def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
-    import dataclasses
 
-    from dray.cli.connection import call_cluster
-    from dray.cli.exit_status import UsageError
-    from dray.errors import NotFound
     from dray.views import Role
 
     flags = (args.role, args.projects, args.allow, args.disallow, _updated_quota(args, None))
@@ -247,7 +241,7 @@ def _update_user(args: argparse.Namespace, context: Context) -> ExitCode:
         )
         return (await client.set_user(wanted)).user or wanted
 
-    user = call_cluster(context, change)
+    user = context.call(change)
     print(_describe_user(user), file=context.out)
     _warn_if_still_allowed(user, args.disallow or [], context)
     if args.default_limit or args.max_limit:
@@ -287,8 +281,6 @@ def _merge_limits(
     current: ContainerLimits | None, changes: list[tuple[str, int | None]] | None
 ) -> ContainerLimits | None:
     """Return the limits to send; None leaves a tenant's as they are."""
-    import dataclasses
-
     from dray.model import ContainerLimits
 
     return dataclasses.replace(current or ContainerLimits(), **dict(changes)) if changes else None
@@ -302,8 +294,6 @@ def _describe_user(user: User) -> str:
 
 def _updated_quota(args: argparse.Namespace, current: Quota | None) -> Quota | None:
     """Return a quota updated from the command line; None if neither sets a limit."""
-    import dataclasses
-
     from dray.views import Quota
 
     flags = {
@@ -320,23 +310,19 @@ def _updated_quota(args: argparse.Namespace, current: Quota | None) -> Quota | N
 
 
 def _list_users(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import call_cluster
     from dray.cli.views.access import UsersView
-    from dray.clock import SystemClock
 
-    reply = call_cluster(context, lambda client: client.list_users())
-    context.print_result(UsersView(reply.users, SystemClock().unix_s()))
+    reply = context.call(lambda client: client.list_users())
+    context.print_result(UsersView(reply.users, context.unix_s()))
     return ExitCode.CONVERGED
 
 
 def _remove_users(args: argparse.Namespace, context: Context) -> ExitCode:
-    from functools import partial
 
-    from dray.cli.connection import call_cluster
     from dray.client import Client
 
     for name in args.names:
-        call_cluster(context, partial(Client.remove_user, user=name))
+        context.call(partial(Client.remove_user, user=name))
         print(f"user {name}: removed", file=context.out)
     return ExitCode.CONVERGED
 

@@ -55,12 +55,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     system = f"{platform.system().lower()}/{platform.machine()}"
     components = [ComponentVersion("client", __version__, platform.python_version(), system)]
     if not args.client and _is_cluster_configured_or_local(context.settings, args.timeout):
-        from dray.cli.connection import call_cluster
-
         try:
-            components += call_cluster(
-                context, lambda client: _fetch_versions(client, args.timeout)
-            )
+            components += context.call(lambda client: _fetch_versions(client, args.timeout))
         except DrayError as error:
             context.warn(f"warning: the cluster's versions are unknown: {error}")
     context.print_result(VersionsView(tuple(components)))

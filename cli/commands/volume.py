@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import argparse
+import itertools
 from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.console.confirm import require_confirmation
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, Unavailable
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from dray.client import Client
     from dray.views import StoredVolume, VolumeTarget
 
@@ -43,9 +45,7 @@ _BACKUP_TARGET_OPTIONS = ("backup_target", "at", "into", "discard_present_data",
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the actions and their arguments."""
-    actions: Any = parser.add_subparsers(
-        title="actions", metavar="ACTION", dest="action", required=True
-    )
+    actions = add_actions(parser)
     listing = actions.add_parser("ls", help="list volumes, and what uses them")
     listing.add_argument("-p", "--project-name", metavar="NAME", help="only those of this project")
     listing.add_argument(
@@ -170,12 +170,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the chosen action."""
     import asyncio
 
+    confirm = partial(require_confirmation, args, context)
     if args.action == "recover":
         from dray.cli.storage.recovery import recover_volume
 
-        return asyncio.run(
-            recover_volume(args, context, lambda text: require_confirmation(args, context, text))
-        )
+        return asyncio.run(recover_volume(args, context, confirm))
     if args.action == "cancel":
         from dray.cli.storage.operations import cancel_operation
 
@@ -183,15 +182,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.action == "fork":
         from dray.cli.storage.snapshots import fork_volume
 
-        return asyncio.run(
-            fork_volume(args, context, lambda text: require_confirmation(args, context, text))
-        )
+        return asyncio.run(fork_volume(args, context, confirm))
     if args.action in ("backups", "verify") or not getattr(args, "file", True):
         from dray.cli.storage.target_backups import run_backup_action
 
-        return asyncio.run(
-            run_backup_action(args, context, lambda text: require_confirmation(args, context, text))
-        )
+        return asyncio.run(run_backup_action(args, context, confirm))
     if any(getattr(args, name, None) for name in _BACKUP_TARGET_OPTIONS):
         raise UsageError(
             "a FILE cannot be combined with the options for a backup target",
@@ -218,7 +213,6 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     )
     from dray.cli.views.backups import list_protection_warnings
     from dray.cli.views.storage import VolumesView
-    from dray.clock import SystemClock
 
     project = args.project_name or ""
     async with open_client(context) as client:
@@ -231,7 +225,7 @@ async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     volumes = list_node_volumes(
         storage, project, is_all=args.all, protected=protected, replicated=replicated
     )
-    context.print_result(VolumesView(volumes, SystemClock().unix_s()))
+    context.print_result(VolumesView(volumes, context.unix_s()))
     degraded = (f"{v.project}/{v.volume}: {v.problem}" for v in replicated if v.problem)
     for line in (*inventory.skipped_node_messages, *list_protection_warnings(protected), *degraded):
         context.warn(f"warning: {line}")
@@ -266,7 +260,6 @@ async def _find_volumes(
     from dray.cli.storage.core import find_volumes_by_name
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.storage.recovery import select_volume_copies
-    from dray.errors import Unavailable
 
     known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
     volumes = []
@@ -364,7 +357,6 @@ async def _back_up_volume(args: argparse.Namespace, context: Context) -> ExitCod
 
 
 def _require_nonexistent_path(name: str) -> Path:
-    from pathlib import Path
 
     path = Path(name).absolute()
     if path.exists() or path.is_symlink():
@@ -374,9 +366,6 @@ def _require_nonexistent_path(name: str) -> Path:
 
 def _unused_backup_path(name: str) -> Path:
     """Return an unused file name, so that an earlier safety copy is never overwritten."""
-    import itertools
-    from pathlib import Path
-
     names = (f"{name}{f'-{number}' if number > 1 else ''}.tar" for number in itertools.count(1))
     return next(path for path in (Path(name).absolute() for name in names) if not path.exists())
 
@@ -384,7 +373,6 @@ def _unused_backup_path(name: str) -> Path:
 async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     """Check the backup, save what the volume has, and only then replace it."""
     import asyncio
-    from pathlib import Path
 
     from dray.cli.connection import open_client
     from dray.cli.storage.volume_copies import (
@@ -394,7 +382,6 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
         verify_backup_file,
     )
     from dray.cli.views.text import format_size
-    from dray.errors import DrayError, ErrorCode, FailedPrecondition
 
     path = Path(args.file)
     backup = await asyncio.to_thread(verify_backup_file, path)
@@ -462,7 +449,6 @@ async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCod
     from dray.cli.connection import open_client
     from dray.cli.storage.core import volume_display_name
     from dray.cli.views.storage import removal_line
-    from dray.errors import FailedPrecondition
     from dray.views import StorageRemoval
 
     async with open_client(context) as client:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import re
 
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import FailedPrecondition
 
 __all__ = ["add_arguments", "run"]
 
@@ -20,14 +22,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(_args: argparse.Namespace, context: Context) -> ExitCode:
     """Query the cluster, since the role may have changed after the login."""
-    import re
-
     from dray.access.authority import valid_until_unix_s, verify_issuer
-    from dray.cli.connection import call_cluster
     from dray.cli.views.access import WhoamiView
-    from dray.errors import FailedPrecondition
 
-    reply = call_cluster(context, lambda client: client.list_users())
+    reply = context.call(lambda client: client.list_users())
     settings = context.settings
     files = settings.tls_files
     tls = None if files is None else files.read()

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
+from dray.model import ProjectSpec
 from dray.views import RolloutState
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.model import ProjectSpec
 
 __all__ = ["fetch_deployed_spec"]
 

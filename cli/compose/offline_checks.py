@@ -11,10 +11,10 @@ from dray.compose.mounts.local_mounts import LocalMountSources
 from dray.compose.mounts.mount_plan import ClusterFacts, plan_mounts
 from dray.deploy.local_files import read_mount_source
 from dray.errors import DrayError
+from dray.model import ProjectSpec
 
 if TYPE_CHECKING:
     from dray.compose.canonical.config import CanonicalProject
-    from dray.model import ProjectSpec
 
 __all__ = ["find_mount_problems", "find_request_problems"]
 

@@ -8,19 +8,18 @@ from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import DEFAULT_WAIT_TIMEOUT
 from dray.cli.console.transfer import TransferDisplay
+from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.cli.storage.inventory import fetch_replicated_volumes
 from dray.cli.storage.operations import note_if_interrupted
 from dray.cli.views.replicas import format_loss
 from dray.cli.wait.converged import wait_and_report_outcome
-from dray.client import Write
+from dray.client import Client, Write
 from dray.deploy.rollout.progress import RolloutTracker
 from dray.errors import DrayError, ErrorCode, PeerMisbehaved
 from dray.units import parse_duration
 
 if TYPE_CHECKING:
-    from dray.cli.context import Context
-    from dray.client import Client
     from dray.views import PromoteReplicaResponse, ReplicatedVolume
 
 __all__ = ["find_replicated_volume", "move_replicated_volume", "recover_from_replica"]

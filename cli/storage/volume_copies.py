@@ -24,7 +24,7 @@ from dray.cli.storage.backup_files import (
     read_manifest_entries,
 )
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest
-from dray.views import CopyOptions, TaskTarget
+from dray.views import CopyOptions, TaskTarget, VolumeTarget
 from dray.volume_archive.entries import (
     MANIFEST_HEADER,
     FileEntry,
@@ -33,7 +33,6 @@ from dray.volume_archive.entries import (
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.views import VolumeTarget
 
 __all__ = [
     "back_up_volume",

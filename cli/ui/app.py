@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from rich.segment import Segment
 from rich.style import Style
@@ -17,6 +17,7 @@ from textual.strip import Strip
 from textual.widget import Widget
 
 from dray.cli.ui.apply_changes import apply_change, preview_change
+from dray.cli.ui.core.changes import ClusterChange, Confirmation
 from dray.cli.ui.core.effects import (
     ApplyChange,
     CopyToClipboard,
@@ -28,6 +29,8 @@ from dray.cli.ui.core.effects import (
     SaveToFile,
 )
 from dray.cli.ui.core.frame import render_frame
+from dray.cli.ui.core.pages import Page
+from dray.cli.ui.core.session import Session
 from dray.cli.ui.core.spans import TONE_STYLES, Line
 from dray.cli.ui.core.state import Explanation
 from dray.cli.ui.core.usage import SAMPLE_INTERVAL_S
@@ -37,16 +40,10 @@ from dray.cli.ui.sources import (
     fetch_explanation,
     load_page,
 )
+from dray.client import Client
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError
-from dray.views import ExecStart
-
-if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import ClusterChange, Confirmation
-    from dray.cli.ui.core.pages import Page
-    from dray.cli.ui.core.session import Session
-    from dray.client import Client
-    from dray.views import TaskTarget
+from dray.views import ExecStart, TaskTarget
 
 __all__ = ["ClusterApp"]
 

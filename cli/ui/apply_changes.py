@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from dataclasses import replace
 from itertools import groupby
-from typing import TYPE_CHECKING
 
 from dray.cli.commands.down import remove_services
 from dray.cli.storage.core import NodeVolume, plan_prune, volume_display_name
@@ -37,17 +37,11 @@ from dray.cli.ui.core.changes import (
 )
 from dray.cli.ui.core.usage import service_key
 from dray.cli.wait.drained import predict_drain_problems
-from dray.client import Write
+from dray.client import Client, Write
 from dray.cluster.revisions import may_have_served_traffic
 from dray.errors import FailedPrecondition
 from dray.model import Availability
-from dray.views import StorageRemoval
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from dray.client import Client
-    from dray.views import PlannedAction, Service
+from dray.views import PlannedAction, Service, StorageRemoval
 
 __all__ = ["apply_change", "preview_change"]
 

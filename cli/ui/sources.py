@@ -31,6 +31,7 @@ from dray.cli.views.lists import HistoryView
 from dray.cli.views.log_lines import LogLineDecoder
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_timestamp
+from dray.clock import Clock
 from dray.errors import (
     DeadlineExceeded,
     DrayError,
@@ -39,14 +40,12 @@ from dray.errors import (
     Unavailable,
     Unimplemented,
 )
-from dray.views import LogQuery, UsageQuery, WatchKind
+from dray.model import Event, ProjectSpec, ServiceKey
+from dray.views import LogQuery, UsageHistory, UsageQuery, WatchKind
 
 if TYPE_CHECKING:
     from dray.cli.ui.core.cluster import ClusterState
     from dray.client import Client
-    from dray.clock import Clock
-    from dray.model import Event, ProjectSpec, ServiceKey
-    from dray.views import UsageHistory
 
 __all__ = [
     "PROBLEMS_REFRESH_INTERVAL_S",

@@ -6,14 +6,12 @@ import os
 import sys
 import termios
 from types import TracebackType
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
 from dray.cli.ui.core.frame import render_frame
+from dray.cli.ui.core.session import Session
 from dray.cli.ui.core.spans import to_ansi
 from dray.clock import SystemClock
-
-if TYPE_CHECKING:
-    from dray.cli.ui.core.session import Session
 
 __all__ = ["StartupScreen"]
 

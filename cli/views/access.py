@@ -10,11 +10,10 @@ from typing import TYPE_CHECKING
 from dray.cli.views.tables import Table
 from dray.cli.views.text import enum_name, format_age, format_timestamp, pluralize
 from dray.units import format_bytes, format_cpus
-from dray.views import Role
+from dray.views import JoinToken, Quota, Role, User
 
 if TYPE_CHECKING:
     from dray.contexts.saved_context import SavedContext
-    from dray.views import JoinToken, Quota, User
 
 __all__ = [
     "ContextsView",

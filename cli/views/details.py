@@ -23,12 +23,11 @@ from dray.cli.views.text import (
 )
 from dray.cli.views.upgrades import describe_upgrade, upgrade_to_json
 from dray.cluster.crash_loops import CRASH_LOOP_MIN_RUNS, describe_interruption
-from dray.model import ONLY_BY_HAND, PublishMode
+from dray.model import ONLY_BY_HAND, AttemptReport, PublishMode
 from dray.views import Problem, SlotState
 from dray.views.text import pluralize
 
 if TYPE_CHECKING:
-    from dray.model import AttemptReport
     from dray.views import (
         EtcdStatus,
         ExplainDnsResponse,

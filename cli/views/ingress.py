@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from dray.cli.views.certificates import certificate_to_json, describe_certificate
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_timestamp
-from dray.views import CertificateStatus
-
-if TYPE_CHECKING:
-    from collections.abc import Mapping
-
-    from dray.views import GetIngressResponse, RouteStatus, RouteTraffic
+from dray.views import CertificateStatus, GetIngressResponse, RouteStatus, RouteTraffic
 
 __all__ = ["IngressView"]
 

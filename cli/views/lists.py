@@ -23,9 +23,9 @@ from dray.cli.views.text import (
 )
 from dray.cluster.revisions import may_have_served_traffic
 from dray.images import abbreviate_digests
+from dray.model import Event, ServiceRecord
 
 if TYPE_CHECKING:
-    from dray.model import Event, ServiceRecord
     from dray.views import GossipMember, Node, Orphan, Project, Rollout, SlotStateCount, Task
 
 __all__ = [

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from dray.cli.storage.core import UNTAGGED_NAME, group_images_by_tag, volume_display_name
+from dray.cli.storage.core import (
+    UNTAGGED_NAME,
+    NodePrunePlan,
+    NodeVolume,
+    group_images_by_tag,
+    volume_display_name,
+)
 from dray.cli.views.backups import format_protection, protection_to_json
 from dray.cli.views.replicas import format_replication, replication_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_size, format_timestamp, pluralize
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.images import abbreviate_digests
-
-if TYPE_CHECKING:
-    from dray.cli.storage.core import NodePrunePlan, NodeVolume
-    from dray.views import StorageAnswer, StoredImage, StoredVolume
+from dray.views import StorageAnswer, StoredImage, StoredVolume
 
 __all__ = ["DiskUsageView", "ImagesView", "VolumesView", "prune_lines", "removal_line"]
 

@@ -8,11 +8,10 @@ from typing import TYPE_CHECKING
 
 from dray.cli.views.tables import Table
 from dray.cli.views.text import enum_name
-from dray.views import PlannedActionKind
+from dray.views import PlannedAction, PlannedActionKind
 
 if TYPE_CHECKING:
     from dray.model import SlotKey, Taint
-    from dray.views import PlannedAction
 
 __all__ = [
     "TaintsView",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from dray.views.text import (
@@ -15,8 +16,6 @@ from dray.views.text import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from dray.model import NodeCapacity, PublishedPort
     from dray.views import Rollout, Task
 

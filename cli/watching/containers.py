@@ -6,19 +6,17 @@ import asyncio
 import os
 import tarfile
 import tempfile
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from pathlib import PurePosixPath
 from typing import IO, TYPE_CHECKING, Final
 
 from dray.cli.watching.core import WatchActions
 from dray.errors import DrayError, FailedPrecondition
+from dray.names import TaskId
 from dray.views import CopyOptions, ExecStart, SlotState, TaskTarget
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from dray.client import Client
-    from dray.names import TaskId
     from dray.views import Task
 
 __all__ = ["ContainerSync"]

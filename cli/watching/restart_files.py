@@ -17,11 +17,10 @@ from dray.compose.mounts.local_mounts import (
 )
 from dray.deploy.local_files import list_copyable_files, read_mount_source
 from dray.errors import FailedPrecondition
-from dray.model import Mount, MountKind
+from dray.model import Mount, MountKind, ProjectSpec, ServiceSpec
 
 if TYPE_CHECKING:
     from dray.cli.watching.core import WatchRule
-    from dray.model import ProjectSpec, ServiceSpec
 
 __all__ = ["with_sync_restart_files"]
 

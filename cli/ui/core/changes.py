@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
-from dray.cli.storage.core import volume_display_name
+from dray.cli.storage.core import NodePrunePlan, NodeVolume, volume_display_name
 from dray.cli.ui.core.usage import service_key
 from dray.cli.views.changes import change_lines, is_replacement
 from dray.cli.views.storage import prune_lines
@@ -18,7 +18,6 @@ from dray.cli.views.text import enum_name, format_size, pluralize
 from dray.model import Availability, ServiceKey
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import NodePrunePlan, NodeVolume
     from dray.views import PlannedAction, Service, ServiceChange
 
 __all__ = [

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from dray.cli.storage.core import ClusterImage, NodeVolume
@@ -14,9 +15,10 @@ from dray.cli.ui.core.lists import (
 )
 from dray.cli.ui.core.locations import PageKind
 from dray.cli.ui.core.spans import Line, Span, Tone, wrap_words
-from dray.cli.ui.core.usage import sparkline
+from dray.cli.ui.core.usage import UsageSamples, sparkline
 from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.problems import problem_to_json
+from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import (
     enum_name,
     format_age,
@@ -27,14 +29,11 @@ from dray.cli.views.text import (
     pluralize,
     task_state_label,
 )
-from dray.views import Job, Node, Problem, Project, Service, SlotState, Task
+from dray.model import Event
+from dray.views import Job, Node, Problem, Project, Service, SlotState, StorageAnswer, Task
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
-
     from dray.cli.ui.core.cluster import ClusterObjects
-    from dray.cli.ui.core.usage import UsageSamples
-    from dray.model import Event
 
 __all__ = ["copyable_values", "detail_lines", "details_title"]
 
@@ -268,8 +267,6 @@ def copyable_values(entry: ListRow) -> list[tuple[str, str]]:
     """Return an object's fields as name and value pairs, for the copy page."""
     from dray.cli.views.lists import NodesView, ProjectsView
     from dray.cli.views.storage import ImagesView, VolumesView
-    from dray.cli.views.tasks import TasksView
-    from dray.views import StorageAnswer
 
     fields: dict[Any, Any]
     match entry.value:

@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dray.cli.ui.core.locations import PageLocation
 from dray.cli.ui.core.pages import Page
 from dray.cli.ui.core.spans import Line, Span, Tone
 from dray.cli.views.text import format_size
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.locations import PageLocation
     from dray.views import UsageHistory, UsageSeries
 
 __all__ = [

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dray.cli.storage.core import volume_display_name
+from dray.cli.storage.core import ClusterImage, NodeVolume, volume_display_name
 from dray.cli.ui.core.locations import PageKind, PageLocation
 from dray.cli.ui.core.spans import Tone
 from dray.cli.ui.core.usage import Usage
@@ -28,7 +28,6 @@ from dray.images import abbreviate_digests
 from dray.views import SlotState
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import ClusterImage, NodeVolume
     from dray.cli.ui.core.cluster import ClusterObjects
     from dray.model import ProjectSpec
     from dray.views import Node, Service, SlotStateCount, Task

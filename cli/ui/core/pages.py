@@ -19,11 +19,11 @@ from dray.cli.ui.core.lists import (
 )
 from dray.cli.ui.core.locations import PageKind, PageLocation
 from dray.cli.ui.core.spans import Tone, strip_control_characters, wrap_at_width
+from dray.cli.ui.core.usage import Usage
+from dray.cli.views.tables import Table
 
 if TYPE_CHECKING:
     from dray.cli.ui.core.cluster import ClusterObjects
-    from dray.cli.ui.core.usage import Usage
-    from dray.cli.views.tables import Table
 
 __all__ = ["ListPage", "Page", "TextLine", "TextPage"]
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+from dray.cli.ui.core.changes import Confirmation
 from dray.cli.ui.core.commands import (
     COMMANDS,
     find_commands,
@@ -16,9 +16,6 @@ from dray.cli.ui.core.effects import ApplyChange, Effect, Quit
 from dray.cli.ui.core.pages import ListPage
 from dray.cli.ui.core.spans import Line, display_width, strip_control_characters
 from dray.cli.ui.core.state import Prompt, SessionState
-
-if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import Confirmation
 
 __all__ = ["Session"]
 

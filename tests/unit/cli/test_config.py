@@ -12,8 +12,7 @@ import pytest
 import yaml
 
 from dray.cli.app import main
-from dray.cli.command_line.arguments import add_compose_flags
-from dray.cli.compose.flags import select_files
+from dray.cli.command_line.arguments import add_compose_flags, select_files
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.compose import Loaded, LoadRequest, load
 from dray.deploy.files import build_load_request

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.storage.core import ClusterImage, NodeVolume
 from dray.cli.ui.core.acts.selection import selected_services
 from dray.cli.ui.core.changes import (
+    ClusterChange,
     RemoveImages,
     RemoveServices,
     RemoveVolumes,
@@ -26,7 +27,6 @@ from dray.model import Availability, ServiceKey
 from dray.views import Project
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.changes import ClusterChange
     from dray.cli.ui.core.state import SessionState
 
 __all__ = [
