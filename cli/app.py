@@ -230,7 +230,7 @@ def _move_flags_after_verb(arguments: list[str]) -> list[str]:
 
 
 def _raise_unknown_arguments(verb: str, unknown: Sequence[str]) -> NoReturn:
-    from dray.cli.command_line.compose_flags import hint_for_unknown_flags
+    from dray.cli.command_line.equivalents import hint_for_unknown_flags
 
     raise UsageError(
         f"unrecognized arguments: {' '.join(unknown)}", hint=hint_for_unknown_flags(verb, unknown)

@@ -1,4 +1,4 @@
-"""Lists and changes a node's taints for `dray node taint`, and asks before tasks are evicted."""
+"""Implements `dray node taint`, whose arguments follow those of `kubectl taint`."""
 
 from __future__ import annotations
 
@@ -6,9 +6,8 @@ import argparse
 import contextlib
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.taints import edit_taints
 from dray.cli.console.confirm import ask_yes_no
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.views.taints import TaintsView, describe_evictions, describe_update_risk, format_taint
@@ -21,7 +20,12 @@ from dray.views import Node, RolloutState, SlotState, UpdateNodeResponse
 if TYPE_CHECKING:
     from dray.cli.context import Context
 
-__all__ = ["run_taint_command"]
+
+_EFFECTS_BY_NAME: Final = {
+    "noschedule": TaintEffect.NO_SCHEDULE,
+    "noexecute": TaintEffect.NO_EXECUTE,
+}
+_SYNTAX_HINT: Final = "write KEY[=VALUE]:NoSchedule or KEY[=VALUE]:NoExecute, or KEY- to remove it"
 
 
 def run_taint_command(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -127,3 +131,48 @@ async def _fetch_specs_in_use(client: Client, key: ServiceKey) -> list[ServiceSp
             reply = await client.get_service(key.project, key.service, rollout.from_revision)
             services.append(reply.service)
     return [service.record.spec for service in services if service]
+
+
+def edit_taints(current: Sequence[Taint], edits: Sequence[str]) -> list[Taint]:
+    """Return a node's taints after the edits, which apply in order.
+
+    Args:
+        current: Its taints now.
+        edits: `KEY[=VALUE]:EFFECT` sets a taint. `KEY[=VALUE][:EFFECT]-` removes those that match.
+
+    Raises:
+        UsageError: An edit is malformed, or removes a taint that the node does not have.
+    """
+    taints = list(current)
+    for text in edits:
+        is_removal = text.endswith("-")
+        pair, colon, effect_name = text.removesuffix("-").partition(":")
+        key, equals, value = pair.partition("=")
+        if not key or not (colon or is_removal):
+            raise UsageError(f"{text!r} is not a taint", hint=_SYNTAX_HINT)
+        effect = _parse_effect(effect_name) if colon else None
+        matching = [
+            taint for taint in taints if taint.key == key and effect in (None, taint.effect)
+        ]
+        if is_removal:
+            matching = [taint for taint in matching if not equals or taint.value == value]
+            if not matching:
+                hint = "`dray node taint NODE` lists its taints"
+                raise UsageError(f"the node has no taint {text[:-1]}", hint=hint)
+        taints = [taint for taint in taints if taint not in matching]
+        if effect is not None and not is_removal:
+            taints.append(Taint(key, value, effect))
+    return taints
+
+
+def _parse_effect(name: str) -> TaintEffect:
+    """Accept the spellings of Kubernetes (`NoSchedule`) and of `x-dray` (`no_schedule`)."""
+    normalized = name.lower().replace("_", "")
+    if normalized == "prefernoschedule":
+        raise UsageError(
+            "the effect PreferNoSchedule is not supported",
+            hint="use NoSchedule, or a node label with x-dray.anti_affinity",
+        )
+    if normalized not in _EFFECTS_BY_NAME:
+        raise UsageError(f"{name!r} is not an effect", hint=_SYNTAX_HINT)
+    return _EFFECTS_BY_NAME[normalized]

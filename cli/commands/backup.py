@@ -8,7 +8,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
+from dray.cli.access.secret_input import add_passphrase_flag, read_passphrase
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 

@@ -10,7 +10,7 @@ import argparse
 from typing import TYPE_CHECKING
 
 from dray.cli.access.backup_target import add_target_flags, read_target_access
-from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
+from dray.cli.access.secret_input import add_passphrase_flag, read_passphrase
 from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode

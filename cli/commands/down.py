@@ -63,7 +63,7 @@ async def _remove_project_or_services(
 
     from dray.cli.connection import open_client, print_warnings
     from dray.cli.console.status_line import StatusLine
-    from dray.cli.storage.removals import summarize_volume_removal, try_fetch_inventory
+    from dray.cli.storage.cleanup import summarize_volume_removal, try_fetch_inventory
     from dray.cli.views.text import pluralize
     from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.deploy.removed import wait_until_project_gone

@@ -134,7 +134,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
 def _enable_ingress(args: argparse.Namespace, context: Context) -> int:
     import asyncio
 
-    from dray.cli.acme_settings import parse_acme_settings
+    from dray.cli.proxy_options import parse_acme_settings
 
     return asyncio.run(_deploy_proxies(args, context, parse_acme_settings(args)))
 

@@ -96,7 +96,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join the cluster, and print this node's role."""
     import asyncio
 
-    from dray.cli.access.token_input import read_token
+    from dray.cli.access.secret_input import read_token
     from dray.client.joining import choose_scheduler, wait_for_scheduler
     from dray.host.clone_guard import refuse_if_clone
     from dray.host.layout import HostLayout

@@ -38,7 +38,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join, save the context and use it."""
-    from dray.cli.access.token_input import read_token
+    from dray.cli.access.secret_input import read_token
 
     try:
         address = parse_host_port(args.address, API_PORT)

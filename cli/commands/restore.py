@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.addresses import is_ip
 from dray.cli.access.backup_target import add_target_flags, list_target_flags, read_target_access
-from dray.cli.access.passphrase import add_passphrase_flag, read_passphrase
+from dray.cli.access.secret_input import add_passphrase_flag, read_passphrase
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.errors import NotFound

@@ -86,7 +86,7 @@ async def _fetch_projects(client: Client, project: str) -> list[GetProjectRespon
 
 
 def _show_encryption_keys(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.views.secrets_keys import SecretsKeysView
+    from dray.cli.views.secrets import SecretsKeysView
 
     reply = context.call(lambda client: client.get_secrets_keys())
     context.print_result(SecretsKeysView(reply, context.unix_s()))

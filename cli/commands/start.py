@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from dray.cli.command_line.targets import parse_services
-from dray.cli.commands.stop import add_arguments, fetch_services, scale_and_wait
+from dray.cli.commands import restart
+from dray.cli.commands.stop import fetch_services
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -15,9 +16,10 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import ServiceRecord
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {"dray start -p shop": "start all stopped services of shop"}
+
+add_arguments = restart.add_arguments
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -97,3 +99,22 @@ async def _last_nonzero_replica_count(client: Client, project: str, service: str
     return next(
         (revision.spec.mode.replicas for revision in revisions if revision.spec.mode.replicas), 0
     )
+
+
+async def scale_and_wait(
+    client: Client,
+    context: Context,
+    args: argparse.Namespace,
+    project: str,
+    replicas: Mapping[str, int],
+) -> ExitCode:
+    """Scale services, and wait for them as `args` says."""
+    from dray.cli.views.changes import ChangesView
+    from dray.cli.wait.converged import report_changes_and_wait
+
+    if not replicas:
+        context.warn(f"nothing to {args.verb}")
+        return ExitCode.CONVERGED
+    reply = await client.scale_services(project, replicas)
+    view = ChangesView(project, reply.revision, reply.services)
+    return await report_changes_and_wait(client, context, args, project, view, is_scaling=True)

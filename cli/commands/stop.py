@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from dray.cli.command_line.targets import parse_services
-from dray.cli.commands.restart import add_arguments
+from dray.cli.commands import restart
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
@@ -19,9 +19,9 @@ if TYPE_CHECKING:
     from dray.model import ServiceSpec
     from dray.views import Job, Run, Service
 
-__all__ = ["add_arguments", "fetch_services", "run", "scale_and_wait"]
-
 EXAMPLES = {"dray stop shop/worker": "stop one service"}
+
+add_arguments = restart.add_arguments
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -211,22 +211,3 @@ async def fetch_services(client: Client, project: str, names: list[str]) -> dict
     if not services:
         raise NotFound(f"there is no project {project} with services", hint="see `dray ls`")
     return {name: services[name] for name in names or sorted(services)}
-
-
-async def scale_and_wait(
-    client: Client,
-    context: Context,
-    args: argparse.Namespace,
-    project: str,
-    replicas: Mapping[str, int],
-) -> ExitCode:
-    """Scale services, and wait for them as `args` says."""
-    from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import report_changes_and_wait
-
-    if not replicas:
-        context.warn(f"nothing to {args.verb}")
-        return ExitCode.CONVERGED
-    reply = await client.scale_services(project, replicas)
-    view = ChangesView(project, reply.revision, reply.services)
-    return await report_changes_and_wait(client, context, args, project, view, is_scaling=True)

@@ -74,9 +74,9 @@ def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
 def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     """List what would be removed, ask for confirmation, and remove exactly that."""
     from dray.cli.console.confirm import ask_yes_no
+    from dray.cli.storage.cleanup import execute_prune_plans, fetch_needed_images
     from dray.cli.storage.core import plan_prune
     from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.storage.pruning import execute_prune_plans, fetch_needed_images
     from dray.cli.views.storage import prune_lines
     from dray.cli.views.text import format_size, pluralize
 

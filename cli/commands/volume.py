@@ -172,7 +172,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     confirm = partial(require_confirmation, args, context)
     if args.action == "recover":
-        from dray.cli.storage.recovery import recover_volume
+        from dray.cli.storage.replicas import recover_volume
 
         return asyncio.run(recover_volume(args, context, confirm))
     if args.action == "cancel":
@@ -259,7 +259,7 @@ async def _find_volumes(
     """
     from dray.cli.storage.core import find_volumes_by_name
     from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.storage.recovery import select_volume_copies
+    from dray.cli.storage.replicas import select_volume_copies
 
     known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
     volumes = []

@@ -15,12 +15,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import ProtectedVolume, ReplicatedVolume, StorageAnswer
 
-__all__ = [
-    "StorageInventory",
-    "fetch_inventory",
-    "fetch_protected_volumes",
-    "fetch_replicated_volumes",
-]
 
 _T = TypeVar("_T")
 CONCURRENT_REQUESTS_MAX: Final = 16

@@ -9,37 +9,31 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
+import errno
+import os
 import secrets
 import tempfile
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Final
 
 from dray.cli.exit_status import UsageError
-from dray.cli.storage.backup_files import (
-    BackupInfo,
-    finalize_backup,
-    move_to_final_path,
-    read_backup_info,
-    read_manifest_entries,
-)
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, InvalidRequest
 from dray.views import CopyOptions, TaskTarget, VolumeTarget
 from dray.volume_archive.entries import (
     MANIFEST_HEADER,
     FileEntry,
+    FileKind,
     describe_manifest_difference,
+    digest_content,
 )
+from dray.volume_archive.layout import checksum_block
+from dray.volume_archive.reader import ArchiveReader
 
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = [
-    "back_up_volume",
-    "check_node_supports_manifests",
-    "restore_volume",
-    "verify_backup_file",
-]
 
 CHUNK_BYTES: Final = 1_048_576
 _VOLUME_CONTENT_PATH: Final = "/."  # of the volume, without a directory around it
@@ -183,3 +177,80 @@ def _manifest_copy_options(volume: VolumeTarget) -> CopyOptions:
 def _replace_copy_options(volume: VolumeTarget) -> CopyOptions:
     replaced = dataclasses.replace(volume, is_emptied=True)
     return CopyOptions(TaskTarget(), _VOLUME_CONTENT_PATH, keep_owner=True, volume=replaced)
+
+
+@dataclass(frozen=True, slots=True)
+class BackupInfo:
+    """A backup that was read to its end.
+
+    Attributes:
+        content_bytes: The size of its files.
+        has_full_metadata: It has all metadata; otherwise it has what the engine's archives hold.
+        has_checksum: Its checksum matches; earlier releases wrote none.
+        sha256: The digest of its bytes, without the checksum.
+    """
+
+    content_bytes: int
+    has_full_metadata: bool
+    has_checksum: bool
+    sha256: str
+
+
+def read_backup_info(path: Path) -> BackupInfo:
+    """Read a backup to its end.
+
+    Raises:
+        InvalidRequest: It is damaged or truncated.
+    """
+    with path.open("rb") as file:
+        reader = ArchiveReader(file)
+        size_bytes = sum(entry.size_bytes for entry, _ in reader.entries())
+    return BackupInfo(size_bytes, reader.is_written_by_dray, reader.has_checksum, reader.sha256)
+
+
+def read_manifest_entries(path: Path) -> Iterator[FileEntry]:
+    """Yield the manifest of the files that a backup would restore."""
+    with path.open("rb") as file:
+        for entry, chunks in ArchiveReader(file).entries():
+            yield (
+                replace(entry, digest=digest_content(chunks))
+                if entry.kind is FileKind.FILE
+                else entry
+            )
+
+
+def finalize_backup(file: IO[bytes], path: Path) -> BackupInfo:
+    """Flush a new backup and read it back; add a checksum if the node has sent none."""
+    file.flush()
+    backup = read_backup_info(path)
+    if not backup.has_checksum:
+        file.write(checksum_block(backup.sha256))
+        file.flush()
+    os.fsync(file.fileno())
+    return backup
+
+
+def move_to_final_path(partial: Path, path: Path) -> None:
+    """Durably give a complete file its final name, without replacing another file.
+
+    Raises:
+        FailedPrecondition: A file of that name has appeared meanwhile.
+    """
+    try:
+        os.link(partial, path)
+    except OSError as error:
+        if os.path.lexists(path):
+            raise FailedPrecondition(
+                f"{path} was created during the backup, and is not replaced",
+                hint="choose another name",
+            ) from error
+        partial.rename(path)  # FAT and some network shares have no hard links
+    try:
+        directory = os.open(path.parent, os.O_RDONLY)
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
+    except OSError as error:
+        if error.errno not in (errno.EINVAL, errno.EACCES):  # not every directory can be flushed
+            raise

@@ -8,9 +8,9 @@ from dataclasses import replace
 from itertools import groupby
 
 from dray.cli.commands.down import remove_services
+from dray.cli.storage.cleanup import execute_prune_plans, fetch_needed_images
 from dray.cli.storage.core import NodeVolume, plan_prune, volume_display_name
 from dray.cli.storage.inventory import fetch_inventory
-from dray.cli.storage.pruning import execute_prune_plans, fetch_needed_images
 from dray.cli.ui.core.changes import (
     ClusterChange,
     Confirmation,

@@ -40,7 +40,7 @@ class Write:
     dry_run: bool = False
 
 
-DEFAULT_WRITE: Final = Write()
+DEFAULT_WRITE: Final[Write] = Write()
 
 
 class UnaryCalls(ClientCore):

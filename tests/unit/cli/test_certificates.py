@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.acme_settings import parse_acme_settings
 from dray.cli.exit_status import UsageError
+from dray.cli.proxy_options import parse_acme_settings
 from dray.cli.views.certificates import describe_certificate
 from dray.views import CertificateStatus
 

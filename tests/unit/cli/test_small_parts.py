@@ -25,9 +25,8 @@ from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
 from dray.cli.settings import CliSettings
 from dray.cli.views.changes import update_batch_lines
-from dray.cli.views.details import ExplainView
+from dray.cli.views.details import ExplainView, scaling_lines
 from dray.cli.views.log_lines import LogLineFormatter
-from dray.cli.views.scaling import scaling_lines
 from dray.cli.views.tasks import container_ids
 from dray.cli.views.text import (
     format_age,

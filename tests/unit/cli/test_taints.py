@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.command_line.taints import edit_taints
 from dray.cli.exit_status import UsageError
+from dray.cli.node_taints import edit_taints
 from dray.cli.views.taints import format_taint
 
 CURRENT = edit_taints((), ["gpu=a100:NoSchedule", "gpu:NoExecute"])

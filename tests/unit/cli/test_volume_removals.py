@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from dray.cli.storage.cleanup import summarize_volume_removal
 from dray.cli.storage.inventory import StorageInventory
-from dray.cli.storage.removals import summarize_volume_removal
 from dray.views import StorageAnswer, StoredVolume
 
 

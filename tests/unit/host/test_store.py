@@ -16,7 +16,7 @@ from cryptography import x509
 
 from dray.access.authority import CertificateAuthority, read_validity
 from dray.access.ca_rotation import CaBundle
-from dray.cli.access.passphrase import read_passphrase
+from dray.cli.access.secret_input import read_passphrase
 from dray.cli.app import main
 from dray.cli.exit_status import UsageError
 from dray.errors import FailedPrecondition, InvalidRequest

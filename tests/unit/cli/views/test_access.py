@@ -8,7 +8,7 @@ import pytest
 
 from dray.cli.views.access import TokensView, UsersView, WhoamiView, describe_permissions
 from dray.cli.views.authority import AuthorityView
-from dray.cli.views.secrets_keys import SecretsKeysView
+from dray.cli.views.secrets import SecretsKeysView
 from dray.views import (
     ClusterAuthority,
     GetAuthorityResponse,

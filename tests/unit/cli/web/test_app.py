@@ -13,9 +13,9 @@ import pytest
 from dray.cli.app import main
 from dray.cli.ui.core.cluster import ClusterState
 from dray.cli.ui.sources import PageDataSources
-from dray.cli.web.app import create_app
 from dray.cli.web.guard import Tokens
 from dray.cli.web.panels import LOADER_BY_PANEL
+from dray.cli.web.serving import create_app
 from dray.clock import ManualClock
 from dray.errors import PermissionDenied, Unavailable
 from dray.views import ListProblemsResponse, ObjectChange, SlotState, WatchResponse
