@@ -87,12 +87,15 @@ class FakeRelay:
         self.is_input_ended = asyncio.Event()
 
     async def output(self) -> AsyncIterator[RelayOutput]:
-        """Yield the script; an error in it is raised."""
+        """Yield the script; an error in it is raised, and an event is waited for."""
         if self._takes_archive and not self._is_refusal:
             await self.is_input_ended.wait()
         for each in self._script:
             if isinstance(each, DrayError):
                 raise each
+            if isinstance(each, asyncio.Event):
+                await each.wait()
+                continue
             yield each
             if self._is_connection:  # the first piece says that it is open
                 await self.is_input_ended.wait()

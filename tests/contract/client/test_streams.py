@@ -317,13 +317,18 @@ async def test_a_command_runs_in_the_slot_that_is_named(asked: int) -> None:
         relays.scripts[node_id(2)] = [
             ExecOutput(started=True),
             ExecOutput(stdout=b"hello"),
+            may_exit := asyncio.Event(),
             ExecOutput(exit_code=3),
         ]
         start = ExecStart(replace(WEB, slot=2), ("sh",), stdin=True)
         async with client.exec(start) as session:
             await session.send(ExecInput(stdin=b"exit 3"))
+            while not relays.relays[0].inputs:
+                await asyncio.sleep(0)
+            may_exit.set()
             outputs = [output async for output in session.output()]
-        assert outputs == relays.scripts[node_id(2)]
+        assert outputs == [item for item in relays.scripts[node_id(2)] if item is not may_exit]
+        assert relays.relays[0].inputs == [ExecInput(stdin=b"exit 3")]
         ((node, opened),) = relays.opened
         assert node == node_id(2)
         assert opened.exec == replace(start, target=TaskTarget(task_id(2)))
