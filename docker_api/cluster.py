@@ -15,8 +15,12 @@ from dray.addresses import HostPort
 from dray.client import Client
 from dray.clock import Clock
 from dray.docker_api.core.answers.cluster_objects import StoredProject
+from dray.docker_api.core.answers.services import (
+    build_restored_spec,
+    is_rolled_back,
+    is_rollout_continued,
+)
 from dray.docker_api.core.names import ProjectResources
-from dray.docker_api.core.rollbacks import build_restored_spec, is_rolled_back, is_rollout_continued
 from dray.errors import NotFound, Unavailable
 from dray.model import AttemptReport, ClusterRecord, ProjectSpec, ServiceKey, ServiceRecord
 from dray.names import TaskId
@@ -95,9 +99,8 @@ class CachedCluster:
         try:
             yield shared.client
         except Unavailable:
-            shared.expires_at_s = (
-                self._clock.monotonic_s()
-            )  # the schedulers may be elsewhere by now
+            # The schedulers may be elsewhere by now.
+            shared.expires_at_s = self._clock.monotonic_s()
             raise
         finally:
             shared.active_calls -= 1

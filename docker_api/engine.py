@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import h11
 
-from dray.docker_api.incoming import CHUNK_BYTES, HEADER_BYTES_MAX, IncomingRequest
+from dray.docker_api.wire import CHUNK_BYTES, HEADER_BYTES_MAX, IncomingRequest
 from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
 from dray.utils.http_client import HttpResponse, Transport, send_request
 

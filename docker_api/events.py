@@ -19,8 +19,8 @@ from dray.docker_api.core.answers.swarm_events import (
 )
 from dray.docker_api.core.entries import Filters, parse_filters
 from dray.docker_api.core.routes import Route
-from dray.docker_api.guarded_engine import GuardedEngine
-from dray.docker_api.replies import HandlerResult, StreamReply
+from dray.docker_api.gate import GuardedEngine
+from dray.docker_api.wire import HandlerResult, StreamReply
 from dray.errors import DrayError, InvalidRequest
 from dray.model import Event
 from dray.views import WatchKind
@@ -136,9 +136,8 @@ class EventsHandler:
                 async with asyncio.timeout(remaining_s or None):
                     async for reply in client.watch([WatchKind.EVENT], is_patient=True):
                         for event in [change.event for change in reply.changes if change.event]:
-                            is_duplicate = (
-                                event.sequence <= cursor.last_sequence
-                            )  # after a break all come again
+                            # After a break all come again.
+                            is_duplicate = event.sequence <= cursor.last_sequence
                             cursor.last_sequence = max(cursor.last_sequence, event.sequence)
                             if is_duplicate or not period.includes(
                                 event, is_new=cursor.is_backlog_read

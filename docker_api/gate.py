@@ -1,4 +1,4 @@
-"""Tracks a caller's access to the engine, and ends its open requests when that shrinks.
+"""Enforces a caller's access to the engine, and ends its open requests when that shrinks.
 
 The scheduler authorizes calls to the cluster itself. The engine authorizes nothing, so this module
 asks the scheduler on its behalf. While no scheduler responds, the last response stays in force.
@@ -9,21 +9,29 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from dray.clock import Clock
-from dray.docker_api.access_store import AccessStore
 from dray.docker_api.cluster import CachedCluster
+from dray.docker_api.core.engine_reads import is_engine_read
+from dray.docker_api.engine import EngineProxy, EngineReply
+from dray.docker_api.wire import IncomingRequest
 from dray.errors import DrayError, ErrorCode, PermissionDenied, Unavailable
+from dray.names import TaskId
 from dray.views import EngineAccess
-
-__all__ = ["AccessGate"]
 
 _CACHE_TTL_S: Final = 1.0
 _RECHECK_INTERVAL_S: Final = 2.5  # with the cache, a stream outlives its rights by at most 3.5 s
 _REFRESH_WAIT_S: Final = 1.0  # then a request goes on with the last response
 _REFUSAL_CODES: Final = (ErrorCode.PERMISSION_DENIED, ErrorCode.UNAUTHENTICATED)
+
+_FILES_MAX: Final = 1_000  # the least recently used ones are deleted
+
+_NO_ACCESS_MESSAGE: Final = "a tenant has no access to the Docker Engine"
+_READ_HEADERS: Final = ("accept", "connection", "user-agent")
 
 
 class AccessGate:
@@ -112,14 +120,96 @@ class AccessGate:
             else:
                 self._outage = str(error)
         else:  # an older scheduler reports none, and must not undo the limit of a newer one
-            self.access, self._refusal, self._outage = (
-                reported or before or EngineAccess.FULL,
-                "",
-                "",
-            )
+            self.access = reported or before or EngineAccess.FULL
+            self._refusal = self._outage = ""
         self._refreshed_s = self._clock.monotonic_s()
         if before is not None and (self.access is None or self.access.value < before.value):
             for abort in tuple(self._aborts):
                 abort()
         if self._store is not None and self.access is not before:
             await asyncio.to_thread(self._store.write, self.access)
+
+
+@dataclass(frozen=True, slots=True)
+class AccessStore:
+    """A task's last known access on disk, for a restart while no scheduler responds.
+
+    It is a cache: without it, the task waits for a scheduler.
+    """
+
+    directory: Path
+    task_id: TaskId
+
+    def read(self) -> EngineAccess | None:
+        """Return the stored access; None if it is missing or damaged. Blocks."""
+        path = self.directory / self.task_id
+        try:
+            access = EngineAccess[path.read_text()]
+            path.touch()
+        except (OSError, KeyError, ValueError):
+            return None
+        return access
+
+    def write(self, access: EngineAccess | None) -> None:
+        """Replace the stored access; None deletes it. Blocks."""
+        path = self.directory / self.task_id
+        with contextlib.suppress(OSError):
+            path.unlink(missing_ok=True)  # first, so that a full disk cannot keep the old one
+            if access is None:
+                return
+            self.directory.mkdir(mode=0o700, exist_ok=True)
+            path.write_text(access.name)
+            files = sorted(self.directory.iterdir(), key=lambda file: file.stat().st_mtime)
+            for file in files[:-_FILES_MAX]:
+                file.unlink()
+
+
+class GuardedEngine:
+    """The engine as one caller sees it. Without access, handlers see a host without an engine."""
+
+    def __init__(self, engine: EngineProxy, get_access: Callable[[], EngineAccess]) -> None:
+        """Check each request against the access that `get_access` returns at that moment."""
+        self._engine = engine
+        self._get_access = get_access
+
+    @property
+    def is_hidden(self) -> bool:
+        """Whether the caller has no access at all."""
+        return self._get_access() is EngineAccess.NONE
+
+    async def proxy_request(
+        self, request: IncomingRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
+    ) -> bool:
+        """Proxy a request; return whether the client's connection can have another one.
+
+        Raises:
+            PermissionDenied: The caller may not send it.
+        """
+        if self.is_hidden:
+            raise PermissionDenied(_NO_ACCESS_MESSAGE, hint="use `docker service` or `dray`")
+        if self._get_access() is EngineAccess.FULL:
+            return await self._engine.proxy_request(request, reader, writer)
+        self._check(request.method, request.uri)
+        # The engine could take any other byte from the client for a second, unchecked request.
+        await request.read_body(reader, writer)
+        request.strip_to_head(_READ_HEADERS)
+        return await self._engine.proxy_request(request, reader, writer, may_tunnel=False)
+
+    async def request(self, method: str, uri: str) -> EngineReply:
+        """Send a handler's request, whose URI may be the caller's."""
+        self._check(method, uri)
+        return await self._engine.request(method, uri)
+
+    def stream_lines(self, uri: str) -> AsyncGenerator[bytes, None]:
+        """Return the lines of a stream."""
+        self._check("GET", uri)
+        return self._engine.stream_lines(uri)
+
+    def _check(self, method: str, uri: str) -> None:
+        if self.is_hidden:
+            raise Unavailable(_NO_ACCESS_MESSAGE)
+        if self._get_access() is EngineAccess.READ and not is_engine_read(method, uri):
+            raise PermissionDenied(
+                "this socket is read-only: it returns only the engine's metadata and logs",
+                hint="other calls need a deployer or an admin, and a socket without `:ro`",
+            )

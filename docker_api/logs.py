@@ -26,7 +26,7 @@ from dray.docker_api.core.task_history import (
     split_into_swarm_tasks,
 )
 from dray.docker_api.reads import ReadHandlers
-from dray.docker_api.replies import HandlerResult, StreamReply
+from dray.docker_api.wire import HandlerResult, StreamReply
 from dray.errors import DrayError, InvalidRequest, Unavailable
 from dray.model import JOB_KINDS, TERMINAL_ATTEMPT_STATES, SlotKey
 from dray.names import TaskId

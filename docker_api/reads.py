@@ -13,9 +13,10 @@ from dray.client import Client
 from dray.clock import Clock
 from dray.cluster.revisions import choose_rollback_revision
 from dray.docker_api.cluster import CachedCluster
-from dray.docker_api.core.answers import cluster_info, cluster_objects, network_members
+from dray.docker_api.core.answers import cluster_info, cluster_objects
+from dray.docker_api.core.answers import cluster_objects as network_members
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
-from dray.docker_api.core.answers.services import build_service_entries
+from dray.docker_api.core.answers.services import build_service_entries, is_rolled_back
 from dray.docker_api.core.answers.tasks import (
     TaskRevisionContext,
     build_task_entry,
@@ -23,12 +24,11 @@ from dray.docker_api.core.answers.tasks import (
 )
 from dray.docker_api.core.entries import Entry, filter_entries, find_entry, parse_filters
 from dray.docker_api.core.names import ProjectResources, swarm_service_id, swarm_service_name
-from dray.docker_api.core.rollbacks import is_rolled_back
 from dray.docker_api.core.routes import Route
 from dray.docker_api.core.task_history import get_api_task_id, split_into_swarm_tasks
 from dray.docker_api.core.values import Json
-from dray.docker_api.guarded_engine import GuardedEngine
-from dray.docker_api.replies import HandlerResult, Reply, json_reply
+from dray.docker_api.gate import GuardedEngine
+from dray.docker_api.wire import HandlerResult, Reply, json_reply
 from dray.errors import (
     DeadlineExceeded,
     DrayError,
@@ -43,9 +43,8 @@ from dray.views import Node, Service, Task
 
 __all__ = ["ReadHandlers"]
 
-_PER_SERVICE_QUERIES_MAX: Final = (
-    8  # services whose tasks are listed one by one; more: all tasks at once
-)
+# Services whose tasks are listed one by one; more: all tasks at once.
+_PER_SERVICE_QUERIES_MAX: Final = 8
 _NODE_CACHE_TTL_S: Final = 1.0  # Traefik asks for the node of each task, one after the other
 _NETWORKS_TIMEOUT_S: Final = 5.0  # purely local clients wait no longer for the cluster
 _FORWARDED_PING_HEADERS: Final = (

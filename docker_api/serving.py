@@ -5,10 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeAlias
-
-import h11
 
 from dray.clock import Clock
 from dray.docker_api.cluster import CachedCluster
@@ -17,24 +15,30 @@ from dray.docker_api.core.container_names import (
     drop_keepers,
     may_list_keepers,
 )
-from dray.docker_api.core.http_status import get_http_status
 from dray.docker_api.core.routes import ClusterEndpoint, Route, route_request
+from dray.docker_api.core.values import get_http_status
 from dray.docker_api.engine import EngineProxy
 from dray.docker_api.events import EventsHandler
-from dray.docker_api.gate import AccessGate
-from dray.docker_api.guarded_engine import GuardedEngine
-from dray.docker_api.incoming import CHUNK_BYTES, IncomingRequest
+from dray.docker_api.gate import AccessGate, GuardedEngine
 from dray.docker_api.logs import LogHandlers
 from dray.docker_api.reads import ReadHandlers
-from dray.docker_api.replies import HandlerResult, Reply, StreamReply, error_reply, json_reply
+from dray.docker_api.wire import (
+    CHUNK_BYTES,
+    HandlerResult,
+    IncomingRequest,
+    MalformedRequest,
+    Reply,
+    drain_client,
+    error_reply,
+    json_reply,
+    reject_malformed_request,
+    send_response,
+)
 from dray.docker_api.writes import WriteHandlers
 from dray.errors import DrayError, PermissionDenied
 from dray.views import EngineAccess
 
-__all__ = ["CONNECTIONS_MAX", "DockerApi", "reject_connection"]
-
 CONNECTIONS_MAX: Final = 1_000
-_DRAIN_TIMEOUT_S: Final = 10.0  # for a client to notice an early response while it is still sending
 _ReadHandler: TypeAlias = Callable[[Route], Awaitable[HandlerResult]]
 _WriteHandler: TypeAlias = Callable[[Route, bytes, str], Awaitable[HandlerResult]]
 
@@ -159,15 +163,15 @@ class DockerApi:
         while True:
             try:
                 request = await IncomingRequest.read(reader, leftover)
-            except h11.RemoteProtocolError as error:
-                await _reject_malformed_request(writer, error)
-                await _drain_client(reader, writer)
+            except MalformedRequest as error:
+                await reject_malformed_request(writer, error)
+                await drain_client(reader, writer)
                 return
             if request is None:
                 return
             if not await self._admit_and_serve(request, reader, writer):
                 if not request.is_complete:
-                    await _drain_client(reader, writer)
+                    await drain_client(reader, writer)
                 return
             leftover = request.trailing_data
 
@@ -187,7 +191,7 @@ class DockerApi:
                 try:
                     await stack.enter_async_context(self._gate.admit(abort))
                 except DrayError as error:
-                    return await _send_response(_error_response(error), request, reader, writer)
+                    return await send_response(_error_response(error), request, reader, writer)
             return await self._serve_request(request, reader, writer)
 
     async def _serve_request(
@@ -204,7 +208,7 @@ class DockerApi:
                     return await self._engine.proxy_request(request, reader, writer)
                 await request.read_body(reader, writer)
                 reply = await self._list_containers(request.uri)
-                return await _send_response(reply, request, reader, writer)
+                return await send_response(reply, request, reader, writer)
             body = await request.read_body(reader, writer)
             response = await self._dispatch(
                 target, body, request.headers.get("x-registry-auth", "")
@@ -213,7 +217,7 @@ class DockerApi:
                 return await self._engine.proxy_request(request, reader, writer)
         except DrayError as error:
             response = _error_response(error)
-        return await _send_response(response, request, reader, writer)
+        return await send_response(response, request, reader, writer)
 
     async def _list_containers(self, uri: str) -> Reply:
         reply = await self._engine.request("GET", uri)
@@ -234,26 +238,13 @@ async def reject_connection(
 ) -> None:
     """Respond to a connection's first request with an error, and close it."""
     try:
-        with contextlib.suppress(OSError, h11.RemoteProtocolError):
+        with contextlib.suppress(OSError, MalformedRequest):
             if request := await IncomingRequest.read(reader, b""):
-                await _send_response(_error_response(error), request, reader, writer)
+                await send_response(_error_response(error), request, reader, writer)
                 if not request.is_complete:
-                    await _drain_client(reader, writer)
+                    await drain_client(reader, writer)
     finally:
         writer.close()
-
-
-async def _drain_client(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Half-close the connection, and discard input until the client closes it.
-
-    A client that is still sending when the connection closes reports a broken pipe instead of the
-    response.
-    """
-    writer.write_eof()
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(_DRAIN_TIMEOUT_S):
-            while await reader.read(CHUNK_BYTES):
-                pass
 
 
 def _error_response(error: DrayError) -> Reply:
@@ -263,74 +254,3 @@ def _error_response(error: DrayError) -> Reply:
 def _is_read_request(request: IncomingRequest) -> bool:
     """Return whether a request changes nothing; an upgraded one could write to a container."""
     return request.method in ("GET", "HEAD") and "upgrade" not in request.headers
-
-
-async def _send_response(
-    response: Reply | StreamReply,
-    request: IncomingRequest,
-    reader: asyncio.StreamReader,
-    writer: asyncio.StreamWriter,
-) -> bool:
-    """Send a response; return whether the connection may have another request."""
-    parser = request.parser
-    if isinstance(response, Reply):
-        headers = [*response.headers.items(), ("Content-Length", str(len(response.body)))]
-    else:
-        headers = [("Content-Type", response.content_type)]
-    if not request.is_complete:
-        headers.append(("Connection", "close"))
-    status = response.status if isinstance(response, Reply) else 200
-    writer.write(parser.send(h11.Response(status_code=status, headers=headers)) or b"")
-    if isinstance(response, Reply):
-        if request.method != "HEAD":
-            writer.write(parser.send(h11.Data(data=response.body)) or b"")
-    else:
-        await _send_stream(response.chunks, request, reader, writer)
-    writer.write(parser.send(h11.EndOfMessage()) or b"")
-    await writer.drain()
-    return request.is_complete and parser.our_state is h11.DONE
-
-
-async def _send_stream(
-    chunks: AsyncGenerator[bytes, None],
-    request: IncomingRequest,
-    reader: asyncio.StreamReader,
-    writer: asyncio.StreamWriter,
-) -> None:
-    """Send chunks as they arrive, until they end or the client disconnects."""
-
-    async def send() -> None:
-        async with contextlib.aclosing(chunks):
-            async for chunk in chunks:
-                writer.write(request.parser.send(h11.Data(data=chunk)) or b"")
-                await writer.drain()
-
-    async def watch() -> None:
-        while not request.trailing_data:
-            request.trailing_data = await reader.read(CHUNK_BYTES)
-            if not request.trailing_data:
-                raise ConnectionError("the client has disconnected")
-
-    await writer.drain()
-    sending, watching = asyncio.create_task(send()), asyncio.create_task(watch())
-    try:
-        await asyncio.wait({sending, watching}, return_when=asyncio.FIRST_COMPLETED)
-        if watching.done():
-            watching.result()
-        await sending
-    finally:
-        for task in (sending, watching):
-            task.cancel()
-        await asyncio.wait({sending, watching})
-
-
-async def _reject_malformed_request(
-    writer: asyncio.StreamWriter, error: h11.RemoteProtocolError
-) -> None:
-    """Send an error response to a malformed HTTP request."""
-    parser = h11.Connection(h11.SERVER)
-    reply = error_reply(error.error_status_hint, f"malformed request: {error}")
-    headers = [("Connection", "close"), ("Content-Length", str(len(reply.body)))]
-    writer.write(parser.send(h11.Response(status_code=reply.status, headers=headers)) or b"")
-    writer.write(parser.send(h11.Data(data=reply.body)) or b"")
-    await writer.drain()

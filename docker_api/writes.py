@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import secrets
 import weakref
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
@@ -14,6 +13,7 @@ from dray.client import Client, Write
 from dray.clock import Clock
 from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.answers.cluster_objects import StoredProject
+from dray.docker_api.core.answers.services import is_rolled_back
 from dray.docker_api.core.changes import (
     check_subnets,
     describe_unused_subnets,
@@ -32,8 +32,6 @@ from dray.docker_api.core.names import (
     swarm_service_id,
     swarm_service_name,
 )
-from dray.docker_api.core.requests import get_integer, get_object, get_string, parse_body
-from dray.docker_api.core.rollbacks import is_rolled_back
 from dray.docker_api.core.routes import Route
 from dray.docker_api.core.service_requests import (
     ServiceRequest,
@@ -42,9 +40,16 @@ from dray.docker_api.core.service_requests import (
     parse_service_request,
     restart_unhealthy_at_once,
 )
-from dray.docker_api.core.values import Json, derive_object_id
+from dray.docker_api.core.values import (
+    Json,
+    derive_object_id,
+    get_integer,
+    get_object,
+    get_string,
+    parse_body,
+)
 from dray.docker_api.reads import ReadHandlers
-from dray.docker_api.replies import HandlerResult, Reply, json_reply
+from dray.docker_api.wire import HandlerResult, Reply, json_reply
 from dray.errors import (
     AlreadyExists,
     FailedPrecondition,
@@ -100,9 +105,7 @@ class WriteHandlers:
         self._read_handlers = reads
         self._clock = clock
         self._project_locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
-        self._removed_resource_ids: dict[
-            str, None
-        ] = {}  # ids of resources removed with their stack
+        self._removed_resource_ids: dict[str, None] = {}  # removed with their stack
 
     # --- services ---
 
@@ -128,8 +131,7 @@ class WriteHandlers:
                     wanted = restart_unhealthy_at_once(wanted)
                 if await self._try_apply_service(client, stored, wanted, auth):
                     api_id = swarm_service_id(project_key.project, project_key.key)
-                    warnings = _get_warnings_or_none(wanted)
-                    return json_reply({"ID": api_id, "Warnings": warnings}, 201)
+                    return json_reply({"ID": api_id, "Warnings": wanted.warnings or None}, 201)
         raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
     async def update_service(self, target: Route, body: bytes, auth: str) -> HandlerResult:
@@ -148,7 +150,7 @@ class WriteHandlers:
                 async with self._get_project_lock(latest.record.project):
                     wanted = await self._try_update_service(client, latest, request, auth)
                 if wanted is not None:
-                    return json_reply({"Warnings": _get_warnings_or_none(wanted)})
+                    return json_reply({"Warnings": wanted.warnings or None})
         raise RevisionConflict(_OUT_OF_SEQUENCE_MESSAGE)
 
     async def _add_subnet_warnings(
@@ -541,7 +543,3 @@ def _is_scaling_enough(service: Service, newest: ServiceSpec, wanted: ServiceSpe
     if not is_replicated or wanted != current.scaled(wanted.mode.replicas):
         return False
     return current.task.force != newest.task.force if is_rolled_back(service) else wanted != current
-
-
-def _get_warnings_or_none(wanted: ServiceRequest) -> Sequence[str] | None:
-    return wanted.warnings or None

@@ -22,20 +22,21 @@ from dray.cluster.ports import API_PORT, GOSSIP_PORT, PEER_PORT, STORE_PORT, TUN
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.host.addresses import read_interface_address
 from dray.host.core import proc
-from dray.host.core.findings import PreflightFinding, report
-from dray.host.core.host_facts import (
+from dray.host.core.network_requirements import (
+    ENCRYPTION_PORTS,
+    check_cidr_overlaps,
+    choose_cluster_cidrs,
+)
+from dray.host.core.preflight import (
     EncryptionNeed,
     EngineFacts,
     EngineState,
     HostFacts,
     InitSystem,
     KernelFacts,
+    PreflightFinding,
     SetupPlan,
-)
-from dray.host.core.network_requirements import (
-    ENCRYPTION_PORTS,
-    check_cidr_overlaps,
-    choose_cluster_cidrs,
+    report,
 )
 from dray.host.core.requirements import check_requirements
 from dray.host.layout import HostLayout

@@ -41,6 +41,11 @@ class HostLayout:
         return self.settings_directory / "etcd.yaml"
 
     @property
+    def setup_marker_file(self) -> Path:
+        """Names the command whose setup is in progress, and exists only until that is complete."""
+        return self.settings_directory / "unfinished"
+
+    @property
     def data_directory(self) -> Path:
         """The directory of all persistent state."""
         return self.root / "var/lib/dray"

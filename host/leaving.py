@@ -9,27 +9,23 @@ because they record what is left to do.
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, Protocol
 
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition
-
-__all__ = [
-    "CleanupResult",
-    "EtcdMembership",
-    "LastManager",
-    "LeaveActions",
-    "LeaveOptions",
-    "NodeRegistration",
-    "check_can_leave",
-    "leave_cluster",
-]
+from dray.host.layout import HostLayout
+from dray.host.supervision.services import has_custom_docker_api_unit
+from dray.views.text import join_truncated, pluralize
 
 POLL_INTERVAL_S: Final = 1.0
 SERVICES_SHOWN_MAX: Final = 3
 _DAEMON_STOP_ORDER: Final = ("docker-api", "node", "scheduler", "etcd")
 _FORCE_HINT: Final = "--force leaves anyway"
+
+_DAEMON_NAMES: Final = ("node", "docker-api", "scheduler", "etcd")
 
 
 class LastManager(FailedPrecondition):
@@ -219,14 +215,64 @@ async def _wait_until_drained(
 async def _describe_remains(registry: NodeRegistration) -> str:
     """Return what has yet to move. A volume's last changes are sent after its tasks have gone."""
     if services := await registry.list_task_service_names():
-        return _describe_tasks(services)
+        names = join_truncated(sorted(set(services)), SERVICES_SHOWN_MAX)
+        return f"{pluralize(len(services), 'task')} ({names})"
     volumes = await registry.list_replicated_volumes()
     return f"the volume {volumes[0]}" if volumes else ""
 
 
-def _describe_tasks(services: Sequence[str]) -> str:
-    """Return how many tasks there are, and whose: "2 tasks (shop/db, shop/web)"."""
-    names = sorted(set(services))
-    more = f" and {len(names) - SERVICES_SHOWN_MAX} more" if len(names) > SERVICES_SHOWN_MAX else ""
-    count = "1 task" if len(services) == 1 else f"{len(services)} tasks"
-    return f"{count} ({', '.join(names[:SERVICES_SHOWN_MAX])}{more})"
+def existing_dray_paths(layout: HostLayout) -> list[Path]:
+    """Return the existing files and directories that belong to dray."""
+    units = layout.root / "etc/systemd/system"
+    paths = [layout.data_directory, layout.root / "var/lib/private/dray"]
+    kinds = ("service", "service.d", "socket", "socket.d")
+    names = [
+        name
+        for name in _DAEMON_NAMES
+        if name != "docker-api" or not has_custom_docker_api_unit(units)
+    ]
+    paths += [units / f"dray-{name}.{kind}" for name in names for kind in kinds]
+    return [
+        path for path in (*paths, layout.settings_directory) if path.exists() or path.is_symlink()
+    ]
+
+
+def unused_path_for_kept_data(layout: HostLayout) -> Path:
+    """Return an unused path for data that is kept, where no later cluster will find it."""
+    number, kept = 1, layout.data_directory.with_name("dray.kept")
+    while kept.exists():
+        number += 1
+        kept = layout.data_directory.with_name(f"dray.kept-{number}")
+    return kept
+
+
+def remove_dray_files(layout: HostLayout, data: Path, kept: Path | None) -> None:
+    """Remove settings, certificates and data; settings last, since they say where the others are.
+
+    Args:
+        layout: The host's paths.
+        data: The node daemon's directory, if it is elsewhere.
+        kept: Where data go that are kept; None: they are removed.
+
+    Raises:
+        OSError: Something cannot be removed.
+    """
+    if kept is not None and layout.data_directory.exists():
+        layout.data_directory.rename(kept)
+    if kept is None:
+        _remove_tree(data)
+    for path in existing_dray_paths(layout):
+        _remove_tree(path)
+
+
+def _remove_tree(path: Path) -> None:
+    if path.is_symlink() or not path.is_dir():
+        path.unlink(missing_ok=True)
+        return
+    for child in path.iterdir():
+        _remove_tree(child)
+    try:
+        path.rmdir()
+    except OSError as error:
+        if error.errno != errno.EBUSY:  # a mount point
+            raise

@@ -21,9 +21,11 @@ from dray.cluster.mesh import derive_mesh_address, is_mesh_address
 from dray.cluster.ports import API_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.host.clone_guard import adopt_node_identity
-from dray.host.core.addresses import IPV6_NEEDS_ENCRYPTION, check_mesh_node
+from dray.host.core.reachability import IPV6_NEEDS_ENCRYPTION, check_mesh_node
 from dray.host.layout import HostLayout
-from dray.host.settings_files import read_environment_file
+from dray.host.settings_files import (
+    read_node_settings,
+)
 from dray.host.steps import HostOptions, SetupSteps
 from dray.host.store.address import readdress_etcd
 from dray.host.store.settings import read_member_name_and_address
@@ -182,13 +184,7 @@ class HostReaddresser:
         layout = self._layout
         if not layout.node_settings_file.is_file():
             raise FailedPrecondition("this host is not in a cluster", hint="dray join")
-        from dray.node.settings import NodeSettings
-
-        settings = NodeSettings.load(
-            [],
-            read_environment_file(layout.settings_directory / "node.env"),
-            default_file=layout.node_settings_file,
-        )
+        settings = read_node_settings(layout)
         files = settings.tls_files
         if files is None or files.cert != layout.node_tls_files.cert:
             raise FailedPrecondition(

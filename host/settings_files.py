@@ -1,18 +1,20 @@
-"""Writes the daemons' settings files, preserving settings that an administrator has added."""
+"""Reads and writes the daemons' settings files, preserving what an administrator has added."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
 from dray.utils.atomic_files import write_file
 from dray.utils.toml_text import decode_toml, parse_toml
 
-__all__ = ["read_environment_file", "remove_overriding_env_vars", "write_daemon_settings"]
+if TYPE_CHECKING:
+    from dray.node.settings import NodeSettings
+    from dray.scheduler.settings import SchedulerSettings
 
 _FILE_HEADER_TEMPLATE: Final = (
     "# Written by `dray {verb}`; `dray {program} run --help` explains the settings.\n"
@@ -80,6 +82,22 @@ def remove_overriding_env_vars(layout: HostLayout, program: str, settings: Itera
     else:
         file.unlink()
     return True
+
+
+def read_node_settings(layout: HostLayout) -> NodeSettings:
+    """Return the node daemon's settings. Blocks."""
+    from dray.node.settings import NodeSettings
+
+    environment = read_environment_file(layout.settings_directory / "node.env")
+    return NodeSettings.load([], environment, default_file=layout.node_settings_file)
+
+
+def read_scheduler_settings(layout: HostLayout) -> SchedulerSettings:
+    """Return the scheduler's settings. Blocks."""
+    from dray.scheduler.settings import SchedulerSettings
+
+    environment = read_environment_file(layout.settings_directory / "scheduler.env")
+    return SchedulerSettings.load([], environment, default_file=layout.scheduler_settings_file)
 
 
 def read_environment_file(file: Path) -> dict[str, str]:

@@ -31,13 +31,16 @@ from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import API_PORT
 from dray.errors import DeadlineExceeded, FailedPrecondition, InvalidRequest, Unavailable
 from dray.host.checks import PreflightFinding, check_ranges, choose_ranges, report
-from dray.host.core.addresses import IPV6_NEEDS_ENCRYPTION
-from dray.host.core.host_facts import EncryptionNeed
+from dray.host.core.preflight import EncryptionNeed
+from dray.host.core.reachability import IPV6_NEEDS_ENCRYPTION
 from dray.host.layout import HostLayout
-from dray.host.legacy_membership import LegacyNode, check_can_migrate, read_legacy_scheduler
-from dray.host.link_check import verify_link
-from dray.host.member import read_cluster_membership
-from dray.host.nat import confirm_address, list_advertised
+from dray.host.membership import (
+    LegacyNode,
+    check_can_migrate,
+    read_cluster_membership,
+    read_legacy_scheduler,
+)
+from dray.host.reachability import confirm_address, list_advertised, verify_link
 from dray.host.steps import HostOptions, SetupSteps
 from dray.host.store.certificate import issue_etcd_certificate, write_etcd_ca
 from dray.host.store.joining import check_etcd_version, issue_temporary_credentials, join_etcd
@@ -495,10 +498,7 @@ class HostSetup:
         from cryptography import x509
 
         files = self._layout.node_tls_files
-        if (
-            self._steps.in_progress_marker_file.exists()
-            or not self._layout.node_settings_file.exists()
-        ):
+        if self._layout.setup_marker_file.exists() or not self._layout.node_settings_file.exists():
             return False
         try:
             trusted_cas = x509.load_pem_x509_certificates(files.ca.read_bytes())

@@ -10,7 +10,6 @@ import contextlib
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Final
 
 from dray.access.authority import (
@@ -37,9 +36,8 @@ from dray.host.addresses import (
     list_interface_addresses,
 )
 from dray.host.checks import detect_advertise_address, report, run_preflight_checks
-from dray.host.core.addresses import describe_public_address
-from dray.host.core.findings import PreflightFinding
-from dray.host.core.host_facts import EncryptionNeed
+from dray.host.core.preflight import EncryptionNeed, PreflightFinding
+from dray.host.core.reachability import describe_public_address
 from dray.host.layout import HostLayout
 from dray.host.live_restore import enable_live_restore
 from dray.host.settings_files import remove_overriding_env_vars, write_daemon_settings
@@ -200,14 +198,9 @@ class SetupSteps:
         """Return whether an earlier attempt or `dray restore` has run, so etcd may be running."""
         layout = self.layout
         is_member = layout.node_settings_file.exists() or layout.scheduler_settings_file.exists()
-        return self.in_progress_marker_file.exists() or (has_etcd_data(layout) and not is_member)
+        return self.layout.setup_marker_file.exists() or (has_etcd_data(layout) and not is_member)
 
     # --- steps ---
-
-    @property
-    def in_progress_marker_file(self) -> Path:
-        """The marker file that exists while a setup is in progress."""
-        return self.layout.settings_directory / "unfinished"
 
     async def begin_setup(self, command_name: str, options: HostOptions) -> None:
         """Write the marker file, and enable Docker's `live-restore`."""
@@ -215,7 +208,7 @@ class SetupSteps:
         def begin() -> None:
             for directory in (self.layout.settings_directory, self.layout.data_directory):
                 directory.mkdir(parents=True, exist_ok=True)
-            write_file(self.in_progress_marker_file, f"dray {command_name}\n".encode())
+            write_file(self.layout.setup_marker_file, f"dray {command_name}\n".encode())
 
         await asyncio.to_thread(begin)
         if reason := await enable_live_restore(self.layout, options.docker_host):
@@ -225,7 +218,7 @@ class SetupSteps:
 
     async def finish_setup(self) -> None:
         """Remove the marker file."""
-        await asyncio.to_thread(self.in_progress_marker_file.unlink, missing_ok=True)
+        await asyncio.to_thread(self.layout.setup_marker_file.unlink, missing_ok=True)
 
     def ensure_manager_keys(self, address: str) -> CertificateAuthority:
         """Create the first manager's keys and etcd CA, or reuse those of an earlier attempt."""

@@ -19,7 +19,7 @@ from dray.cluster.ports import API_PORT
 from dray.errors import InvalidRequest
 
 if TYPE_CHECKING:
-    from dray.host.legacy_membership import LegacyNode
+    from dray.host.membership import LegacyNode
     from dray.host.setup import HostOptions, HostSetup
 
 __all__ = ["add_arguments", "add_host_flags", "add_nat_flag", "prepare_host_setup", "run"]
@@ -100,7 +100,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.client.joining import choose_scheduler, wait_for_scheduler
     from dray.host.clone_guard import refuse_if_clone
     from dray.host.layout import HostLayout
-    from dray.host.legacy_membership import read_legacy_node
+    from dray.host.membership import read_legacy_node
     from dray.host.setup import JoinedNode
 
     if args.behind_nat and args.advertise:
@@ -145,7 +145,7 @@ def prepare_host_setup(
 
     from dray.cli.dev.cluster import node_name_from_hostname
     from dray.host.layout import HostLayout
-    from dray.host.member import read_cluster_membership
+    from dray.host.membership import read_cluster_membership
     from dray.host.setup import HostOptions, HostSetup
     from dray.host.supervision.services import detect_service_manager
 

@@ -51,7 +51,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.host.clone_guard import find_original_node_address
     from dray.host.layout import HostLayout
-    from dray.host.removal import existing_dray_paths
+    from dray.host.leaving import existing_dray_paths
     from dray.host.settings_files import read_environment_file
 
     if os.geteuid() != 0:
@@ -102,7 +102,7 @@ class _LeavingNode:
         *,
         is_copy: bool = False,
     ) -> None:
-        from dray.host.removal import unused_path_for_kept_data
+        from dray.host.leaving import unused_path_for_kept_data
         from dray.host.store.departure import find_local_etcd_member
 
         self._context = context
@@ -141,9 +141,8 @@ class _LeavingNode:
 
     def _build_leave_actions(self, registry: NodeRegistration | None) -> LeaveActions:
 
-        from dray.host.leaving import LeaveActions
+        from dray.host.leaving import LeaveActions, remove_dray_files
         from dray.host.live_restore import undo_live_restore
-        from dray.host.removal import remove_dray_files
         from dray.host.supervision.services import detect_service_manager
         from dray.node.commands.cleanup import clean_up
 

@@ -30,7 +30,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     from dray.cli.commands.init import cluster_to_json, save_admin_context
     from dray.host.layout import HostLayout
-    from dray.host.legacy_membership import read_legacy_node
+    from dray.host.membership import read_legacy_node
     from dray.host.setup import ADMIN_USER_NAME, CreatedCluster, HostOptions, HostSetup
     from dray.host.supervision.services import detect_service_manager
 

@@ -22,6 +22,12 @@ PROGRESS_BAR_WIDTH: Final = 10
 REDRAWS_PER_S: Final = 8
 NOTE_LINES_MAX: Final = 2  # per service while live; the final frame shows all
 TERMINAL_ROWS_RESERVED: Final = 4  # the footer, the "and N more" line, and two lines for the shell
+_MARKS_BY_OUTCOME: Final = {
+    "CONVERGED": ("✔", "green"),
+    "PENDING": ("…", "cyan"),
+    "ROLLED_BACK": ("↩", "red"),
+}
+_FAILURE_MARK: Final = ("✘", "red")
 _INDENT: Final = "    "
 _FOOTER: Final = "Ctrl-C stops waiting; the cluster continues"
 
@@ -121,7 +127,7 @@ def _render_progress_block(
     now_unix_s: float,
     elapsed_s: float | None,
 ) -> RenderableType:
-    """Render the progress block; `passed_s` is None for the final frame."""
+    """Render the progress block; `elapsed_s` is None for the final frame."""
     from rich.table import Table
     from rich.text import Text
 
@@ -135,16 +141,14 @@ def _render_progress_block(
     table.add_column(width=1)
     table.add_column(no_wrap=True, overflow="ellipsis")
     for (status, notes), (service, bar, count, text) in zip(kept, parts, strict=True):
-        style = _STYLE_BY_OUTCOME[status.outcome.name]
+        symbol, style = _MARKS_BY_OUTCOME.get(status.outcome.name, _FAILURE_MARK)
         is_moving = status.outcome.name == "PENDING" and not is_final
         line = Text.assemble(
             (service.ljust(widths[0]), "bold"),
             ("  " + bar, style),
             f"  {count.ljust(widths[2])}  {text}",
         )
-        table.add_row(
-            spinner if is_moving else Text(_SYMBOL_BY_OUTCOME[status.outcome.name], style), line
-        )
+        table.add_row(spinner if is_moving else Text(symbol, style), line)
         for note in notes:
             table.add_row("", Text(note[2:], "yellow"))
     if left_out:
@@ -152,23 +156,3 @@ def _render_progress_block(
     if elapsed_s is not None:
         table.add_row("", Text(f"{elapsed_s:.0f} s   {_FOOTER}", "dim"))
     return table
-
-
-_SYMBOL_BY_OUTCOME: Final = {
-    "CONVERGED": "✔",
-    "PENDING": "…",
-    "ROLLED_BACK": "↩",
-    "PAUSED": "✘",
-    "FAILED": "✘",
-    "CRASH_LOOP": "✘",
-    "BLOCKED": "✘",
-}
-_STYLE_BY_OUTCOME: Final = {
-    "CONVERGED": "green",
-    "PENDING": "cyan",
-    "ROLLED_BACK": "red",
-    "PAUSED": "red",
-    "FAILED": "red",
-    "CRASH_LOOP": "red",
-    "BLOCKED": "red",
-}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from types import TracebackType
 from typing import Final, TextIO
 
 from dray.utils.terminal_text import escape_line, get_raw_stream
@@ -26,12 +25,7 @@ class StatusLine:
         """Return the line."""
         return self
 
-    def __exit__(
-        self,
-        _type: type[BaseException] | None,
-        _error: BaseException | None,
-        _trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         """Clear it."""
         if self._is_terminal and self._current_text:
             self._stream.write(_CLEAR_LINE)

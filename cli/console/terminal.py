@@ -9,7 +9,6 @@ import signal
 import sys
 import termios
 import tty
-from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from dray.errors import DrayError
@@ -58,12 +57,7 @@ class AttachedTerminal:
         self._read_task = asyncio.create_task(self._read_stdin(), name="input of the terminal")
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         loop = asyncio.get_running_loop()
         if self._is_raw_mode:
             loop.remove_signal_handler(signal.SIGWINCH)

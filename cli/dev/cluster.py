@@ -18,10 +18,10 @@ from dray.client import Client, ClientLimits
 from dray.clock import SystemClock
 from dray.cluster.ports import API_PORT, GOSSIP_PORT, SCHEDULER_METRICS_PORT
 from dray.errors import DrayError, FailedPrecondition
-from dray.host.processes import DRAY, try_lock_file
 from dray.host.store.database import database_file, read_cluster_version
 from dray.host.store.program import choose_etcd_minor, find_etcd_command
 from dray.host.supervision.daemons import Program
+from dray.host.supervision.processes import DRAY, try_lock_file
 from dray.host.supervision.supervisor import RESTART_BACKOFF, ProcessSupervisor
 from dray.model import NodeCondition
 from dray.names import dns_label

@@ -22,8 +22,14 @@ from dray.cli.remote.bundles import SEARCHED_DIRECTORIES, Bundle, prepare_bundle
 from dray.cli.remote.core.facts import find_conflicts, find_duplicates, parse_fact_lines
 from dray.cli.remote.core.firewall import NAT_RULES, NODE_PORTS, list_peer_rules
 from dray.cli.remote.core.user_data import render_user_data
-from dray.cli.remote.hosts import Host, RemoteSetup, open_remote_setup, raise_problems, run_on_each
-from dray.cli.remote.known_nodes import KnownNodes
+from dray.cli.remote.hosts import (
+    Host,
+    KnownNodes,
+    RemoteSetup,
+    open_remote_setup,
+    raise_problems,
+    run_on_each,
+)
 from dray.cli.remote.ssh import STEP_TIMEOUT_S, read_steps
 from dray.client import Client
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL, is_mesh_address

@@ -15,8 +15,7 @@ from dray.addresses import parse_host_port
 from dray.cli.commands.login import open_context_store, redeem_login_token
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
-from dray.cli.remote.hosts import Host, open_remote_setup, raise_problems, run_on_each
-from dray.cli.remote.known_nodes import KnownNodes
+from dray.cli.remote.hosts import Host, KnownNodes, open_remote_setup, raise_problems, run_on_each
 from dray.cluster.ingress import NODE_LABEL, ON_DEMAND
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL
 from dray.cluster.ports import API_PORT

@@ -11,11 +11,12 @@ import contextlib
 import getpass
 import ipaddress
 import itertools
+import json
 import resource
 import shlex
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -33,9 +34,9 @@ from dray.cli.remote.core.facts import (
 )
 from dray.cli.remote.core.firewall import Rule, list_own_rules, render_rules
 from dray.cli.remote.ssh import SshSession
+from dray.contexts.store import config_directory
 from dray.errors import DrayError, FailedPrecondition, UsageError
-
-__all__ = ["Host", "RemoteSetup", "open_remote_setup", "raise_problems", "run_on_each"]
+from dray.utils.atomic_files import write_file
 
 PARALLEL_HOSTS_MAX: Final = 8  # sshd, as on a jump host, drops logins from 10 at a time
 _DESCRIPTORS: Final = 4096
@@ -320,3 +321,27 @@ class RemoteSetup:
         """Print a line of a host's progress."""
         line = f"{host.session.destination:<{self._width}}  {text}"
         print(line, file=self._context.err, flush=True)
+
+
+class KnownNodes:
+    """The ssh destinations of one cluster's nodes. The methods block.
+
+    The file is `ssh/CLUSTER_ID.json` in the user's configuration: ssh's aliases and users are
+    personal.
+    """
+
+    def __init__(self, environment: Mapping[str, str], cluster_id: str) -> None:
+        """Name the file."""
+        self._file: Path = config_directory(environment) / "ssh" / f"{cluster_id}.json"
+
+    def read(self) -> dict[str, str]:
+        """Return the destinations by node name; an empty one for a node without a firewall."""
+        try:
+            return {name: str(text) for name, text in json.loads(self._file.read_bytes()).items()}
+        except (OSError, ValueError, AttributeError):  # the nodes are reported as unknown
+            return {}
+
+    def add(self, destinations: Mapping[str, str]) -> None:
+        """Add or replace entries."""
+        self._file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        write_file(self._file, json.dumps(self.read() | dict(destinations), indent=1).encode())

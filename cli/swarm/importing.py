@@ -10,16 +10,18 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.connector import ContextConnector
 from dray.cli.swarm.core.compose_files import generate_stack_files, get_resource_name
-from dray.cli.swarm.core.file_checks import find_file_problems, find_node_constrained_services
 from dray.cli.swarm.core.node_mapping import match_nodes
 from dray.cli.swarm.core.plan import (
     MigrationPlan,
     StackFileInfo,
     StackMigration,
     find_completed_services,
+    find_file_problems,
+    find_node_constrained_services,
     plan_migration,
 )
 from dray.cli.swarm.core.snapshot import Stack, SwarmSnapshot, group_into_stacks
+from dray.cli.swarm.engine_calls import read_swarm
 from dray.cli.swarm.output_directory import (
     COMPOSE_FILE_NAME,
     is_edited_by_user,
@@ -28,7 +30,6 @@ from dray.cli.swarm.output_directory import (
     write_plan,
     write_stack,
 )
-from dray.cli.swarm.reading import read_swarm
 from dray.compose import Rejected
 from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.names import index_resource_names

@@ -14,20 +14,23 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.access.registry_logins import read_registry_credentials
-from dray.cli.swarm.core.file_checks import find_file_problems
-from dray.cli.swarm.core.plan import MigrationPlan, MigrationStrategy, StackMigration
+from dray.cli.swarm.core.plan import (
+    MigrationPlan,
+    MigrationStrategy,
+    StackMigration,
+    find_file_problems,
+)
 from dray.cli.swarm.output_directory import freeze_stack_files, load_stack
 from dray.client import Write
 from dray.compose import Loaded
 from dray.deploy.removed import wait_until_project_gone
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-from dray.deploy.waiting import wait_for_outcome
+from dray.deploy.waiting import select_awaited_revisions, wait_for_outcome
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFound
 from dray.images import registry_of
 from dray.model import UNPUBLISHED, ProjectSpec, PublishMode
 from dray.utils.polling import poll
 from dray.utils.timeouts import cleanup_timeout
-from dray.views import ChangeKind
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
@@ -224,11 +227,7 @@ class Migrator:
         applied = []
         for project in projects:
             reply = await self._client.apply_project(project, registry_credentials=credentials)
-            wanted = {
-                service.service: service.revision
-                for service in reply.services
-                if service.kind not in (ChangeKind.REMOVED, ChangeKind.KEPT)
-            }
+            wanted = select_awaited_revisions(reply.services)
             applied.append((project.name, RolloutTracker(wanted, ignores_ports=ignores_ports)))
         running_since_s = 0.0
         for name, progress in applied:

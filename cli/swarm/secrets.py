@@ -20,8 +20,7 @@ from typing import Final
 from dray.cli.swarm.engine_calls import call_swarm, get_container_id, list_tasks
 from dray.clock import Clock
 from dray.docker_api.core.answers.log_frames import extract_stdout
-from dray.docker_api.core.requests import get_object, get_string
-from dray.docker_api.core.values import Json
+from dray.docker_api.core.values import Json, get_object, get_string
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.engine_client import EngineClient
 from dray.utils.polling import poll

@@ -7,11 +7,9 @@ from typing import Any, Final
 
 from dray.cli.swarm.core.local_data import build_data_constraints, find_service_data
 from dray.cli.swarm.core.suspension import build_suspended_spec, is_suspended, restore_original_spec
-from dray.cli.swarm.engine_calls import call_swarm, list_tasks
-from dray.cli.swarm.reading import read_swarm
+from dray.cli.swarm.engine_calls import call_swarm, list_tasks, read_swarm
 from dray.clock import Clock
-from dray.docker_api.core.requests import get_object, get_string
-from dray.docker_api.core.values import Json
+from dray.docker_api.core.values import Json, get_object, get_string
 from dray.errors import DeadlineExceeded
 from dray.machine.engine_client import EngineClient
 from dray.utils.polling import poll

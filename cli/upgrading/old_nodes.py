@@ -12,8 +12,14 @@ from dray.bundle.manifest import check_platform
 from dray.cli.context import Context
 from dray.cli.remote.bundles import Bundle
 from dray.cli.remote.core.facts import list_install_arguments
-from dray.cli.remote.hosts import Host, RemoteSetup, open_remote_setup, raise_problems, run_on_each
-from dray.cli.remote.known_nodes import KnownNodes
+from dray.cli.remote.hosts import (
+    Host,
+    KnownNodes,
+    RemoteSetup,
+    open_remote_setup,
+    raise_problems,
+    run_on_each,
+)
 from dray.client import Client
 from dray.cluster.mesh import is_mesh_address
 from dray.cluster.upgrade_rules import (

@@ -71,7 +71,7 @@ async def wait_and_report_outcome(
 ) -> ExitCode:
     """Show the progress of services until they converge, fail or time out."""
     from dray.cli.console.progress import progress_display
-    from dray.deploy.log_tails import fetch_log_tails
+    from dray.deploy.waiting import fetch_log_tails
 
     try:
         with progress_display(context, progress) as show:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.errors import DrayError
 from dray.model import Availability, NodeCondition, SlotKey
 from dray.views import PlannedActionKind, SlotState
+from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -89,22 +90,17 @@ async def _slots_with_anonymous_volumes(client: Client, node: str) -> set[SlotKe
 def _describe_unmovable_tasks(slots: Collection[SlotKey]) -> str:
     services = list(dict.fromkeys(f"{slot.project}/{slot.service}" for slot in slots))
     count = "1 task stays" if len(slots) == 1 else f"{len(slots)} tasks stay"
+    names = join_truncated(services, _NAMES_SHOWN_MAX)
     return (
-        f"{count} until another node can take them ({_join_truncated(services)}); "
-        f"`dray explain {services[0]}` says why"
+        f"{count} until another node can take them ({names}); `dray explain {services[0]}` says why"
     )
 
 
 def _describe_data_left_behind(slots: Collection[SlotKey]) -> str:
-    names = (f"{slot.project}/{slot.service}.{slot.slot}" for slot in sorted(slots))
+    slot_names = [f"{slot.project}/{slot.service}.{slot.slot}" for slot in sorted(slots)]
+    names = join_truncated(slot_names, _NAMES_SHOWN_MAX)
     return (
-        f"{_join_truncated(names)} will start on another node without the data of "
+        f"{names} will start on another node without the data of "
         f"{'its' if len(slots) == 1 else 'their'} anonymous volumes, which stays here "
         "(`dray volume ls`)"
     )
-
-
-def _join_truncated(names: Iterable[str]) -> str:
-    listed = list(names)
-    more = f" and {len(listed) - _NAMES_SHOWN_MAX} more" if len(listed) > _NAMES_SHOWN_MAX else ""
-    return ", ".join(listed[:_NAMES_SHOWN_MAX]) + more

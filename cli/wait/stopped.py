@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from dray.cli.exit_status import ExitCode
 from dray.errors import NotFound
 from dray.model import TERMINAL_ATTEMPT_STATES, NodeCondition
+from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
@@ -80,5 +81,4 @@ def _may_still_run_on(node: Node, task: Task) -> bool:
 
 def _format_slot_names(tasks: Iterable[Task]) -> str:
     names = sorted({f"{task.slot.service}.{task.slot.slot}" for task in tasks})
-    more = len(names) - NAMES_SHOWN_MAX
-    return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
+    return join_truncated(names, NAMES_SHOWN_MAX)

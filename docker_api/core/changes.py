@@ -8,15 +8,19 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dray.docker_api.core.names import IMAGE_LABEL, STACK_LABEL, STANDALONE_SERVICES_PROJECT
-from dray.docker_api.core.requests import (
+from dray.docker_api.core.names import (
+    STACK_LABEL,
+    STANDALONE_SERVICES_PROJECT,
+    get_user_labels,
+)
+from dray.docker_api.core.values import (
+    Json,
     get_object,
     get_objects,
     get_string,
     get_string_map,
     parse_json,
 )
-from dray.docker_api.core.values import Json
 from dray.errors import InvalidRequest, Unimplemented
 from dray.images import registry_of
 from dray.model import (
@@ -26,7 +30,6 @@ from dray.model import (
     NetworkSpec,
     NodeRecord,
     SecretSpec,
-    StringMap,
     string_map,
 )
 
@@ -61,11 +64,6 @@ def parse_project_key(asked: Json) -> ProjectKey:
     return ProjectKey(project, name.removeprefix(f"{project}_"))
 
 
-def _parse_user_labels(spec: Json) -> StringMap:
-    labels = get_string_map(spec, "Labels")
-    return string_map({key: labels[key] for key in labels if key not in (STACK_LABEL, IMAGE_LABEL)})
-
-
 # --- networks, secrets and configs ---
 
 
@@ -85,7 +83,7 @@ def parse_network(asked: Json) -> tuple[str, NetworkSpec]:
             if pool.get("Subnet")
         ),
         enable_ipv6=True if asked.get("EnableIPv6") else None,
-        labels=_parse_user_labels(asked),
+        labels=string_map(get_user_labels(asked)),
     )
 
 
@@ -146,7 +144,7 @@ def _parse_secret_or_config(request: Json) -> tuple[ProjectKey, dict[str, Any]]:
     fields = {
         "name": name,
         "content": content,
-        "labels": _parse_user_labels(request),
+        "labels": string_map(get_user_labels(request)),
         "template_driver": template_driver,
     }
     return parse_project_key(request), fields

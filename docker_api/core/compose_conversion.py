@@ -9,17 +9,16 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from dray.docker_api.core.names import IMAGE_LABEL, STACK_LABEL, ProjectResources
-from dray.docker_api.core.requests import (
+from dray.docker_api.core.names import ProjectResources, get_user_labels
+from dray.docker_api.core.values import (
     CaseInsensitiveFields,
+    Json,
     get_integer,
     get_object,
     get_objects,
     get_string,
-    get_string_map,
     get_strings,
 )
-from dray.docker_api.core.values import Json
 from dray.errors import InvalidRequest, NotFound
 
 __all__ = ["ComposeFileBuilder", "ResourceNamesBySection", "get_job_concurrency_and_completions"]
@@ -206,7 +205,7 @@ class ComposeFileBuilder:
                 "name": name,
                 "driver": driver.get("Name"),
                 "driver_opts": get_object(driver, "Options"),
-                "labels": _get_user_labels(options),
+                "labels": get_user_labels(options),
             }
         )
         return key
@@ -230,7 +229,7 @@ def _convert_container_spec(spec: Json) -> Json:
         "working_dir": spec.get("Dir"),
         "user": spec.get("User"),
         "group_add": get_strings(spec, "Groups"),
-        "labels": _get_user_labels(spec),
+        "labels": get_user_labels(spec),
         "init": spec.get("Init"),
         "stop_signal": spec.get("StopSignal"),
         "stop_grace_period": _convert_duration(spec, "StopGracePeriod"),
@@ -267,9 +266,8 @@ def _convert_extra_hosts(lines: Iterable[str]) -> list[str]:
 
 
 def _convert_healthcheck(check: Json) -> Json:
-    check = CaseInsensitiveFields(
-        (name, value) for name, value in check.items() if value != 0
-    )  # 0 inherits
+    # 0 inherits.
+    check = CaseInsensitiveFields((name, value) for name, value in check.items() if value != 0)
     return _drop_empty(
         {
             "test": get_strings(check, "Test"),
@@ -313,7 +311,7 @@ def _build_deploy_section(spec: Json, task: Json) -> Json:
     return _drop_empty(
         {
             **_convert_mode(get_object(spec, "Mode")),
-            "labels": _get_user_labels(spec),
+            "labels": get_user_labels(spec),
             "endpoint_mode": get_object(spec, "EndpointSpec").get("Mode"),
             "placement": _drop_empty(
                 {
@@ -455,12 +453,6 @@ def _convert_log_driver(driver: Json) -> Json:
 def _omit_root_id(number: Any) -> Any:
     """Return a file's uid or gid, or None for root, which is the default."""
     return None if number == "0" else number
-
-
-def _get_user_labels(spec: Json) -> dict[str, str]:
-    """Return the labels without Docker's stack and image labels."""
-    labels = get_string_map(spec, "Labels")
-    return {key: value for key, value in labels.items() if key not in (STACK_LABEL, IMAGE_LABEL)}
 
 
 def _convert_duration(source: Json, name: str) -> str | None:

@@ -8,8 +8,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from dray.docker_api.core.requests import parse_json
-from dray.docker_api.core.values import Json
+from dray.docker_api.core.values import Json, parse_json
 from dray.errors import InvalidRequest, NotFound
 
 __all__ = ["Entry", "Filters", "filter_entries", "find_entry", "parse_filters"]

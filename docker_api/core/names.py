@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from dray.docker_api.core.values import derive_object_id
+from dray.docker_api.core.values import Json, derive_object_id, get_string_map
 from dray.model import ConfigSpec, NetworkSpec, ProjectSpec, SecretSpec, StringMap, VolumeSpec
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id, swarm_service_name
 
@@ -37,17 +37,15 @@ def add_stack_label(project: str, labels: StringMap) -> dict[str, str]:
     return dict(labels) | ({} if project == STANDALONE_SERVICES_PROJECT else {STACK_LABEL: project})
 
 
+def get_user_labels(spec: Json) -> dict[str, str]:
+    """Return the labels without Docker's stack and image labels."""
+    labels = get_string_map(spec, "Labels")
+    return {key: value for key, value in labels.items() if key not in (STACK_LABEL, IMAGE_LABEL)}
+
+
 @dataclass(frozen=True, slots=True)
 class ProjectResources:
-    """A project's networks, volumes, configs and secrets, by Compose key.
-
-    Attributes:
-        project: Its name.
-        networks: Its networks.
-        volumes: Its volumes.
-        configs: Its configs.
-        secrets: Its secrets.
-    """
+    """A project's networks, volumes, configs and secrets, by Compose key."""
 
     project: str
     networks: Mapping[str, NetworkSpec]

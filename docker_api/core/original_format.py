@@ -14,14 +14,14 @@ import posixpath
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from dray.docker_api.core.requests import (
+from dray.docker_api.core.values import (
+    Json,
     get_object,
     get_objects,
     get_string,
     get_strings,
     parse_json,
 )
-from dray.docker_api.core.values import Json
 
 __all__ = ["ORIGINAL_FORMAT_LABEL", "record_original_format", "restore_original_format"]
 

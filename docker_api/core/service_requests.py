@@ -17,8 +17,7 @@ from dray.docker_api.core.compose_conversion import (
 )
 from dray.docker_api.core.names import STANDALONE_SERVICES_PROJECT, ProjectResources
 from dray.docker_api.core.original_format import ORIGINAL_FORMAT_LABEL, record_original_format
-from dray.docker_api.core.requests import get_integer, get_object, get_objects, get_string
-from dray.docker_api.core.values import Json
+from dray.docker_api.core.values import Json, get_integer, get_object, get_objects, get_string
 from dray.errors import InvalidRequest
 from dray.model import (
     NetworkMode,
@@ -39,10 +38,8 @@ __all__ = [
 
 _GENERATED_FILE_PATH: Final = "/request.yaml"
 _REPORTED_PROBLEMS_MAX: Final = 5
-_UNKNOWN_PLATFORM_VALUES: Final = (
-    "",
-    "unknown",
-)  # the platform of non-images, such as attestations
+# The platform of non-images, such as attestations.
+_UNKNOWN_PLATFORM_VALUES: Final = ("", "unknown")
 _T = TypeVar("_T")
 
 

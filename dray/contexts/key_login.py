@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import random
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
+from urllib.parse import urlencode
 
 from dray.access.authority import (
     create_csr,
@@ -15,17 +17,22 @@ from dray.access.authority import (
 )
 from dray.access.deploy_key import DeployCredential
 from dray.access.identity import SCHEDULER_TLS_SERVER_NAME
-from dray.access.job_token import obtain_job_token
 from dray.access.tls_probe import ProbeResult, probe_scheduler
 from dray.addresses import HostPort
 from dray.client import Client
 from dray.clock import Clock, SystemClock
 from dray.errors import DrayError, FailedPrecondition, PermissionDenied, Unavailable
+from dray.retry import Backoff, retry
 from dray.tls import Tls
+from dray.utils.json_download import download_json
 
 __all__ = ["KeyLogin", "KeySession"]
 
 _REUSE_S: Final = 60.0  # later connections log in again, and so follow a CA rotation
+
+_REQUEST_TIMEOUT_S: Final = 10.0
+_RETRY_DURATION_S: Final = 20.0
+_RETRY_BACKOFF: Final = Backoff(first_s=0.2, max_s=5.0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,3 +123,40 @@ class KeyLogin:
                 )
             if isinstance(result, BaseException) and not isinstance(result, Unavailable):
                 raise result
+
+
+async def obtain_job_token(environment: Mapping[str, str], audience: str) -> str:
+    """Return `DRAY_OIDC_TOKEN`, or else request a new token from the GitHub Actions runner.
+
+    Raises:
+        FailedPrecondition: The job has no token.
+        Unavailable: GitHub does not respond with one.
+    """
+    if given := environment.get("DRAY_OIDC_TOKEN", "").strip():
+        return given
+    url = environment.get("ACTIONS_ID_TOKEN_REQUEST_URL", "")
+    bearer = environment.get("ACTIONS_ID_TOKEN_REQUEST_TOKEN", "").strip()
+    if not url or not bearer:
+        raise FailedPrecondition(
+            "this deploy key needs the OIDC token of a CI job, and there is none",
+            hint="on GitHub, give the job `permissions: {id-token: write}`; on GitLab, "
+            f"`id_tokens: {{DRAY_OIDC_TOKEN: {{aud: '{audience}'}}}}`",
+        )
+    url += ("&" if "?" in url else "?") + urlencode({"audience": audience})
+    headers = {"Authorization": f"Bearer {bearer}"}
+
+    async def request(_left_s: float) -> str:
+        response = await asyncio.to_thread(
+            download_json, url, timeout_s=_REQUEST_TIMEOUT_S, headers=headers
+        )
+        if not isinstance(token := response.get("value"), str):
+            raise FailedPrecondition("GitHub's response contains no OIDC token")
+        return token
+
+    return await retry(
+        request,
+        clock=SystemClock(),
+        rng=random.SystemRandom(),
+        duration_s=_RETRY_DURATION_S,
+        backoff=_RETRY_BACKOFF,
+    )

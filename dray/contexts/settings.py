@@ -46,9 +46,8 @@ _ENV_VARIABLE_BY_SETTING: Final[Mapping[str, str]] = {
     "tls_ca": "DRAY_TLS_CA",
 }
 _TLS_SETTING_NAMES: Final = ("tls_cert", "tls_key", "tls_ca")
-_CONFIG_FILE_KEYS: Final = _ENV_VARIABLE_BY_SETTING.keys() - {
-    "context"
-}  # the current context is named in a separate file
+# The current context is named in a separate file.
+_CONFIG_FILE_KEYS: Final = _ENV_VARIABLE_BY_SETTING.keys() - {"context"}
 
 
 @dataclass(frozen=True, slots=True)

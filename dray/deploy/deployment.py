@@ -7,7 +7,7 @@ import contextlib
 import dataclasses
 import os.path
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from dray.access.registry_logins import read_registry_credentials
@@ -15,31 +15,30 @@ from dray.access.secret_sources import SecretSources
 from dray.client import Client, Write
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
-from dray.deploy.backup_notes import list_backup_notes
-from dray.deploy.existing_volumes import check_existing_compose_volumes
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_command import order_builds_by_dependency
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
-from dray.deploy.mount_check import resolve_local_mounts
+from dray.deploy.local_files import resolve_local_mounts
+from dray.deploy.notes import hide_values, list_backup_notes, list_replication_notes
 from dray.deploy.options import DeployOptions
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
-from dray.deploy.protection import check_protection
-from dray.deploy.redaction import hide_values
 from dray.deploy.removed import retry_after_removal
-from dray.deploy.replication_notes import list_replication_notes
-from dray.deploy.selection import apply_scale_overrides, select_services
 from dray.deploy.source import build_source, describe_source_change
-from dray.errors import DrayError, InvalidCompose, NotFound
+from dray.deploy.volume_checks import check_existing_compose_volumes, check_protection
+from dray.errors import DrayError, InvalidCompose, NotFound, UsageError
 from dray.files import DiskFiles
 from dray.images import registry_of
+from dray.model import ProjectSpec, ServiceModeKind
+from dray.names import pre_start_name
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
 
 if TYPE_CHECKING:
     from dray.deploy.images.docker_client import LocalImage
-    from dray.deploy.output import DeployOutput
+    from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec
+
 
 __all__ = ["Deployment", "add_source_position"]
 
@@ -277,3 +276,64 @@ async def _warn_about_unresolved_hosts(
         for service, reason in warnings:
             position = _source_position_prefix(loaded, f"services.{service}.x-dray.ingress")
             output.warn(f"warning: {position}{reason}")
+
+
+def select_services(
+    project: ProjectSpec, names: Sequence[str], *, with_dependencies: bool = True
+) -> ProjectSpec:
+    """Return a project with only the named services and, by default, all they depend on.
+
+    The steps of their `pre_start` are always part of them.
+
+    Raises:
+        UsageError: There is no service of a name.
+    """
+    services = {service.name: service for service in project.services}
+    _check_services_exist(project, names)
+    wanted: set[str] = set()
+    pending = list(names)
+    while pending:
+        name = pending.pop()
+        if name in wanted or name not in services:
+            continue
+        wanted.add(name)
+        others = [dependency.service for dependency in services[name].depends_on]
+        steps = {pre_start_name(name, number) for number in range(1, len(others) + 1)}
+        pending += [other for other in others if with_dependencies or other in steps]
+    kept = tuple(service for service in project.services if service.name in wanted)
+    # The cluster keeps the policies of the other services' bind mounts.
+    backups = tuple(
+        policy
+        for policy in project.backups
+        if not policy.is_bind or any(map(policy.is_mounted_by, kept))
+    )
+    return dataclasses.replace(project, services=kept, backups=backups)
+
+
+def apply_scale_overrides(project: ProjectSpec, replicas: Mapping[str, int]) -> ProjectSpec:
+    """Return a project with other numbers of replicas, by service.
+
+    Raises:
+        UsageError: There is no service of a name, or it has no such number.
+    """
+    _check_services_exist(project, replicas)
+    services = []
+    for service in project.services:
+        if service.name in replicas:
+            if service.mode.kind is not ServiceModeKind.REPLICATED:
+                kind = service.mode.kind.name.lower().replace("_", "-")
+                raise UsageError(
+                    f"service {service.name} is {kind}; only replicated services can be scaled"
+                )
+            service = service.scaled(replicas[service.name])
+        services.append(service)
+    return dataclasses.replace(project, services=tuple(services))
+
+
+def _check_services_exist(project: ProjectSpec, names: Iterable[str]) -> None:
+    known = sorted(service.name for service in project.services)
+    if unknown := sorted(set(names) - set(known)):
+        raise UsageError(
+            f"there is no service {unknown[0]!r} in project {project.name}",
+            hint=f"its services: {', '.join(known) or 'none'}",
+        )

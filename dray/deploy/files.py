@@ -30,11 +30,8 @@ DEFAULT_FILE_NAMES: Final = (
 _OVERRIDE_FILE_NAMES: Final = tuple(
     name.replace(".y", ".override.y") for name in DEFAULT_FILE_NAMES
 )
-PIPE_PATH_PREFIXES: Final = (
-    STANDARD_INPUT,
-    "/dev/fd/",
-    "/proc/self/fd/",
-)  # pipes have no project directory
+# Pipes have no project directory.
+PIPE_PATH_PREFIXES: Final = (STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,10 @@
-"""Defines the options that decide what a deployment applies."""
+"""Defines what the caller of a deployment supplies: its options, and a receiver of messages."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Protocol, TextIO
 
 from dray.errors import UsageError
 
@@ -36,3 +37,21 @@ class DeployOptions:
             raise UsageError(f"pull is `always` or `missing`, not `{self.pull}`")
         if not self.timeout_s >= 0:
             raise UsageError(f"the timeout cannot be {self.timeout_s}")
+
+
+class DeployOutput(Protocol):
+    """The receiver of a deployment's messages."""
+
+    @property
+    def err(self) -> TextIO:
+        """The stream for progress and the output of builds."""
+        ...
+
+    @property
+    def is_color(self) -> bool:
+        """Whether a terminal gets colours."""
+        ...
+
+    def warn(self, text: str) -> None:
+        """Report a warning or a note."""
+        ...

@@ -11,14 +11,14 @@ import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.deploy.redaction import hide_values
+from dray.deploy.notes import hide_values
 from dray.errors import DrayError, NotFound
 from dray.views import ChangeKind, ServiceChange
 from dray.views.text import change_lines
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.deploy.output import DeployOutput
+    from dray.deploy.options import DeployOutput
 
 __all__ = ["warn_about_overwritten_changes", "warn_if_changed_by_others"]
 

@@ -10,7 +10,7 @@ from dray.errors import FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
     from dray.client import Client
-    from dray.deploy.output import DeployOutput
+    from dray.deploy.options import DeployOutput
 
 __all__ = ["retry_after_removal", "wait_until_project_gone", "wait_until_tasks_gone"]
 

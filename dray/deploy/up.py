@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Final, TextIO
 
 from dray.contexts.settings import read_process_environment
 from dray.deploy.deployment import Deployment
-from dray.deploy.log_tails import fetch_log_tails
 from dray.deploy.result import UpResult
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.deploy.waiting import (
     describe_failure,
+    fetch_log_tails,
     list_failure_reasons,
     select_awaited_revisions,
     wait_with_timeout,

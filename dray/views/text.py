@@ -18,6 +18,7 @@ __all__ = [
     "format_canary_requests",
     "format_ports",
     "format_slot_counts",
+    "join_truncated",
     "pluralize",
     "truncate_value",
 ]
@@ -53,6 +54,12 @@ def format_canary_requests(rollout: Rollout) -> str:
 def pluralize(number: int, noun: str) -> str:
     """Return a number with its noun: "1 task", "2 tasks"."""
     return f"{number} {noun}{'s' * (number != 1)}"
+
+
+def join_truncated(names: Sequence[str], shown_max: int) -> str:
+    """Return the first names, and the number of the others: "a, b and 3 more"."""
+    others = len(names) - shown_max
+    return ", ".join(names[:shown_max]) + (f" and {others} more" if others > 0 else "")
 
 
 def format_ports(ports: Iterable[PublishedPort]) -> str:

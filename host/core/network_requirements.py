@@ -9,10 +9,10 @@ from typing import Final
 
 from dray.cluster.mesh import is_mesh_address
 from dray.cluster.ports import TUNNEL_PORT, WIREGUARD_PORTS
-from dray.host.core.findings import PreflightFinding
-from dray.host.core.host_facts import EncryptionNeed, HostFacts, SetupPlan
+from dray.host.core.preflight import EncryptionNeed, HostFacts, PreflightFinding, SetupPlan
 from dray.machine.core.firewall_rules import open_ports_command
 from dray.machine.core.ranges import find_overlapping_routes
+from dray.views.text import join_truncated
 
 __all__ = [
     "ENCRYPTION_PORTS",
@@ -23,10 +23,8 @@ __all__ = [
 ]
 
 ENCRYPTION_PORTS: Final = tuple(f"{port}/udp" for port in WIREGUARD_PORTS)
-_RANGE_FLAGS: Final = (
-    "--range",
-    "--vip-range",
-)  # of `dray init`, in the order of `SetupPlan.cluster_cidrs`
+# Of `dray init`, in the order of `SetupPlan.cluster_cidrs`.
+_RANGE_FLAGS: Final = ("--range", "--vip-range")
 _PRIVATE_RANGES: Final = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")
 _GOOGLE_DEFAULT_NETWORK: Final = "10.128.0.0/9"  # has a /20 in each region of Google Cloud
 _SHRUNK_PREFIX_LENGTH_MAX: Final = 16  # 128 nodes with the default subnets
@@ -151,12 +149,7 @@ def _describe_overlap(text: str, facts: HostFacts, plan: SetupPlan) -> str:
     ]
     if not overlaps and _contains_address(text, plan.advertise_address):
         return f"its address {plan.advertise_address}"
-    more = (
-        f" and {len(overlaps) - _ITEMS_PER_MESSAGE_MAX} more"
-        if len(overlaps) > _ITEMS_PER_MESSAGE_MAX
-        else ""
-    )
-    return f"{', '.join(overlaps[:_ITEMS_PER_MESSAGE_MAX])}{more}"
+    return join_truncated(overlaps, _ITEMS_PER_MESSAGE_MAX)
 
 
 def _contains_address(text: str, address: str) -> bool:

@@ -8,9 +8,16 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
-from dray.host.core.findings import MissingPackage, PreflightFinding
-from dray.host.core.host_facts import EncryptionNeed, EngineState, HostFacts, InitSystem, SetupPlan
 from dray.host.core.network_requirements import check_network
+from dray.host.core.preflight import (
+    EncryptionNeed,
+    EngineState,
+    HostFacts,
+    InitSystem,
+    MissingPackage,
+    PreflightFinding,
+    SetupPlan,
+)
 from dray.machine.core.packages import find_distribution
 
 __all__ = ["check_requirements"]
@@ -23,10 +30,8 @@ _DOWNLOAD_URLS: Final = {
     "etcd": "https://github.com/etcd-io/etcd/releases",
     "wireguard-go": "https://www.wireguard.com/install/",
 }
-_SERVICE_NAMES_BY_PROGRAM: Final = {
-    "chronyd": "chronyd",
-    "dockerd": "docker",
-}  # to be started once installed
+# To be started once installed.
+_SERVICE_NAMES_BY_PROGRAM: Final = {"chronyd": "chronyd", "dockerd": "docker"}
 
 
 def check_requirements(facts: HostFacts, plan: SetupPlan) -> tuple[PreflightFinding, ...]:
@@ -90,9 +95,8 @@ def _missing_program_finding(
         and program == "etcd"
         and facts.services is InitSystem.SYSTEMD
     ):
-        post_install_command = (
-            "systemctl disable --now etcd"  # the package's own instance, unused by dray
-        )
+        # The package's own instance, unused by dray.
+        post_install_command = "systemctl disable --now etcd"
     install = MissingPackage(family, package, post_install_command)
     return PreflightFinding(text, str(install), is_fatal, install)
 

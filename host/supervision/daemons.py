@@ -10,7 +10,7 @@ from typing import Final
 
 from dray.cluster.docker_sockets import ALL_CALLS, QUESTIONS
 from dray.host.layout import HostLayout
-from dray.host.processes import DRAY
+from dray.host.supervision.processes import DRAY
 
 __all__ = ["DAEMON_STOP_ORDER", "Daemon", "Program", "list_daemons"]
 

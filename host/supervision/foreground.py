@@ -10,9 +10,9 @@ from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
-from dray.host.processes import try_lock_file
 from dray.host.supervision.control import open_control_socket, serve_control_requests
 from dray.host.supervision.daemons import DAEMON_STOP_ORDER, list_daemons
+from dray.host.supervision.processes import try_lock_file
 from dray.host.supervision.services import control_socket_path, has_systemd
 from dray.host.supervision.supervisor import ProcessSupervisor
 

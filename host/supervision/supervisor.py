@@ -20,9 +20,13 @@ from typing import Final
 from dray.docker_api.listening import listen_on_unix_socket
 from dray.errors import FailedPrecondition
 from dray.host.core.units import is_process_stable
-from dray.host.processes import read_log_tail, rotate_oversized_log, start_logged_process
 from dray.host.supervision.daemons import Program
-from dray.host.supervision.idle_timeout import IdleTimeout
+from dray.host.supervision.processes import (
+    IdleTimeout,
+    read_log_tail,
+    rotate_oversized_log,
+    start_logged_process,
+)
 from dray.retry import Backoff
 from dray.utils.processes import stop_process
 

@@ -22,8 +22,7 @@ from dray.host.supervision.services import detect_service_manager
 from dray.host.upgrade.etcd import LocalEtcd, upgrade_etcd
 from dray.host.upgrade.local_host import LocalHost, list_daemon_names
 from dray.host.upgrade.staging import check_release, run_self_test, stage_release
-from dray.host.upgrade.switch import StepFailed, switch_daemons
-from dray.host.upgrade.trials import detect_trials
+from dray.host.upgrade.switch import StepFailed, detect_trials, switch_daemons
 from dray.machine.upgrade_job import INTERRUPTED_PROBLEM, UpgradeJob
 
 __all__ = ["main", "switch_node"]

@@ -16,8 +16,11 @@ from dray.cluster.upgrades import UpgradeOrder
 from dray.errors import DrayError
 from dray.host.layout import HostLayout
 from dray.host.releases import activate_release
-from dray.host.settings_files import read_environment_file
-from dray.host.supervision.idle_timeout import IdleTimeout
+from dray.host.settings_files import (
+    read_node_settings,
+    read_scheduler_settings,
+)
+from dray.host.supervision.processes import IdleTimeout
 from dray.host.supervision.services import detect_service_manager
 from dray.host.upgrade.core import TrialSample
 from dray.host.upgrade.etcd import LocalEtcd
@@ -27,14 +30,11 @@ from dray.machine.upgrade_job import UpgradeJob
 if TYPE_CHECKING:
     from dray.addresses import HostPort
     from dray.node.settings import NodeSettings
-    from dray.scheduler.settings import SchedulerSettings
 
 __all__ = [
     "LocalHost",
     "list_daemon_names",
     "open_node_client",
-    "read_node_settings",
-    "read_scheduler_settings",
 ]
 
 SCHEDULER_EXTRA_TIMEOUT_S: Final = 10.0  # for an election; no task moves meanwhile
@@ -45,22 +45,6 @@ _PROBE_LIMITS: Final = ClientLimits(call_s=1.0, attempt_s=1.0, unreachable_s=0.2
 def list_daemon_names(layout: HostLayout) -> tuple[str, ...]:
     """Return the daemons to switch; the node first, since it shows whether there is a leader."""
     return ("node", "scheduler") if layout.scheduler_settings_file.exists() else ("node",)
-
-
-def read_node_settings(layout: HostLayout) -> NodeSettings:
-    """Return the node daemon's settings. Blocks."""
-    from dray.node.settings import NodeSettings
-
-    environment = read_environment_file(layout.settings_directory / "node.env")
-    return NodeSettings.load([], environment, default_file=layout.node_settings_file)
-
-
-def read_scheduler_settings(layout: HostLayout) -> SchedulerSettings:
-    """Return the scheduler's settings. Blocks."""
-    from dray.scheduler.settings import SchedulerSettings
-
-    environment = read_environment_file(layout.settings_directory / "scheduler.env")
-    return SchedulerSettings.load([], environment, default_file=layout.scheduler_settings_file)
 
 
 def open_node_client(settings: NodeSettings, address: HostPort, limits: ClientLimits) -> Client:

@@ -27,16 +27,14 @@ from dray.errors import (
 )
 from dray.host import releases
 from dray.host.layout import HostLayout
+from dray.host.settings_files import read_node_settings, read_scheduler_settings
 from dray.host.store.program import read_etcd_version, read_recorded_etcd_minor
 from dray.host.supervision.services import run_command
 from dray.host.upgrade.local_host import (
     list_daemon_names,
     open_node_client,
-    read_node_settings,
-    read_scheduler_settings,
 )
-from dray.host.upgrade.switch import StepFailed
-from dray.host.upgrade.trials import detect_trials
+from dray.host.upgrade.switch import StepFailed, detect_trials
 from dray.machine.upgrade_job import JOB_MODULE, UpgradeJob
 from dray.units import format_bytes
 

@@ -8,8 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cli.swarm.core.snapshot import SwarmSnapshot, get_node_host_name, is_node_down
-from dray.docker_api.core.requests import get_object, get_objects, get_string, get_string_map
-from dray.docker_api.core.values import Json
+from dray.docker_api.core.values import Json, get_object, get_objects, get_string, get_string_map
 from dray.model import is_everywhere
 
 __all__ = [

@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dray.cli.swarm.core.snapshot import get_node_host_name, is_node_down
-from dray.docker_api.core.requests import get_object, get_string, get_string_map
-from dray.docker_api.core.values import Json
+from dray.docker_api.core.values import Json, get_object, get_string, get_string_map
 from dray.model import Availability
 from dray.names import dns_label
 from dray.views import Node

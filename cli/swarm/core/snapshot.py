@@ -7,8 +7,7 @@ from dataclasses import dataclass, field
 
 from dray.compose.canonical.implied import normalise_project_name
 from dray.docker_api.core.names import STACK_LABEL, STANDALONE_SERVICES_PROJECT
-from dray.docker_api.core.requests import get_object, get_string, get_string_map
-from dray.docker_api.core.values import Json
+from dray.docker_api.core.values import Json, get_object, get_string, get_string_map
 
 __all__ = [
     "Stack",

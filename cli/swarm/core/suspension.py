@@ -6,8 +6,7 @@ import json
 from collections.abc import Iterable
 from typing import Final
 
-from dray.docker_api.core.requests import get_object, get_string_map
-from dray.docker_api.core.values import Json
+from dray.docker_api.core.values import Json, get_object, get_string_map
 
 __all__ = ["build_suspended_spec", "get_saved_data_nodes", "is_suspended", "restore_original_spec"]
 

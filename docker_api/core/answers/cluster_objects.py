@@ -18,22 +18,8 @@ from dray.model import (
     ProjectSpec,
     SecretSpec,
 )
-from dray.names import NodeId
+from dray.names import DOCKER_NETWORK, NodeId
 from dray.views import GetStatusResponse, Node, Project
-
-__all__ = [
-    "IMAGE_ARCHITECTURE_BY_ENGINE_NAME",
-    "PREDEFINED_NETWORKS",
-    "StoredProject",
-    "build_config_entries",
-    "build_network_entries",
-    "build_node_entries",
-    "build_secret_entries",
-    "build_task_network_json",
-    "get_leadership_by_manager",
-    "locate_config",
-    "network_to_json",
-]
 
 _SWARM_STATE_BY_CONDITION: Final = {
     NodeCondition.READY: "ready",
@@ -58,6 +44,8 @@ _ENGINE_ARCHITECTURE_BY_IMAGE_NAME: Final = {
 }
 _NANOS_PER_MILLICPU: Final = 1_000_000
 _SecretOrConfig: TypeAlias = ConfigSpec | SecretSpec
+
+_SERVICE_ID_LABEL: Final = "com.docker.swarm.service.id"
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,3 +272,67 @@ def _build_secret_or_config_entry(
         "Spec": spec,
     }
     return Entry(entry_id, entry.name, json, {"label": labels})
+
+
+def is_attached(service: Entry, network_id: str) -> bool:
+    """Return whether a service is on a network."""
+    attachments = service.json["Spec"]["TaskTemplate"].get("Networks", ())
+    return any(attachment["Target"] == network_id for attachment in attachments)
+
+
+def build_network_containers(containers: Iterable[Json], service_ids: Collection[str]) -> Json:
+    """Return a network's `Containers`: as in Swarm, those of the local node.
+
+    Args:
+        containers: The engine's list of running containers.
+        service_ids: The services on the network.
+    """
+    members: Json = {}
+    for container in containers:
+        networks = (container.get("NetworkSettings") or {}).get("Networks") or {}
+        endpoint = networks.get(DOCKER_NETWORK)
+        if endpoint and (container.get("Labels") or {}).get(_SERVICE_ID_LABEL) in service_ids:
+            address = endpoint.get("IPAddress")
+            members[container["Id"]] = {
+                "Name": (container.get("Names") or [""])[0].removeprefix("/"),
+                "EndpointID": endpoint.get("EndpointID", ""),
+                "MacAddress": endpoint.get("MacAddress", ""),
+                "IPv4Address": f"{address}/{endpoint['IPPrefixLen']}" if address else "",
+                "IPv6Address": "",
+            }
+    return members
+
+
+def build_network_services(
+    services: Iterable[Entry], tasks: Iterable[Entry], address_by_node: Mapping[str, str]
+) -> Json:
+    """Return the `Services` of a verbose inspect, with their running tasks on all nodes."""
+    tasks_by_service: dict[str, list[Json]] = {}
+    for task in tasks:
+        attachments = task.json.get("NetworksAttachments")
+        if attachments and task.json["Status"]["State"] == "running":
+            tasks_by_service.setdefault(task.json["ServiceID"], []).append(
+                {
+                    "Name": task.name,
+                    "EndpointID": task.id,
+                    "EndpointIP": attachments[0]["Addresses"][0].partition("/")[0],
+                    "Info": {"Host IP": address_by_node.get(task.json.get("NodeID", ""), "")},
+                }
+            )
+    return {
+        service.name: _service_to_json(service.json["Endpoint"], tasks_by_service.get(service.id))
+        for service in services
+    }
+
+
+def _service_to_json(endpoint: Json, tasks: list[Json] | None) -> Json:
+    virtual_ips = endpoint.get("VirtualIPs")
+    return {
+        "VIP": virtual_ips[0]["Addr"].partition("/")[0] if virtual_ips else "",
+        "Ports": [
+            f"Target: {port['TargetPort']}, Publish: {port.get('PublishedPort', 0)}"
+            for port in endpoint.get("Ports", ())
+        ],
+        "LocalLBIndex": 0,
+        "Tasks": tasks or [],
+    }

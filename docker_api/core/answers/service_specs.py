@@ -119,9 +119,8 @@ def _placement_to_json(spec: ServiceSpec, names: ProjectResources) -> Json:
 def _networks_to_json(spec: ServiceSpec, names: ProjectResources) -> list[Json]:
     if spec.task.network_mode in (NetworkMode.HOST, NetworkMode.NONE):
         return [{"Target": spec.task.network_mode.name.lower()}]
-    default_aliases = (
-        () if names.project == STANDALONE_SERVICES_PROJECT else (spec.name,)
-    )  # `docker stack deploy` adds it
+    # `docker stack deploy` adds it.
+    default_aliases = () if names.project == STANDALONE_SERVICES_PROJECT else (spec.name,)
     return [
         _drop_empty(
             {
@@ -215,9 +214,8 @@ SERVICE_FIELD_GETTERS: Final[Mapping[str, _FieldGetter]] = {
 }
 """The getter for each field that dray supports, by its path in the API."""
 
-_ALWAYS_PRESENT_FIELDS: Final = frozenset(
-    {"Labels", "TaskTemplate.ForceUpdate"}
-)  # clients assume these exist
+# Clients assume these exist.
+_ALWAYS_PRESENT_FIELDS: Final = frozenset({"Labels", "TaskTemplate.ForceUpdate"})
 
 
 def service_spec_to_json(

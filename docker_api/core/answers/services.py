@@ -4,16 +4,23 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Final
 
+from dray.cluster.revisions import build_rollback_spec
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
 from dray.docker_api.core.entries import Entry
 from dray.docker_api.core.names import ProjectResources, swarm_service_id, swarm_service_name
 from dray.docker_api.core.values import Json, derive_object_id, format_timestamp
-from dray.model import JOB_KINDS, ClusterRecord, NetworkMode, ServiceModeKind, ServiceRecord
-from dray.views import RolloutState, Service, SlotState
-
-__all__ = ["build_service_entries"]
+from dray.model import (
+    JOB_KINDS,
+    ClusterRecord,
+    NetworkMode,
+    ServiceModeKind,
+    ServiceRecord,
+    ServiceSpec,
+)
+from dray.views import Rollout, RolloutState, Service, SlotState
 
 _UPDATE_STATE_BY_ROLLOUT_STATE: Final = {
     RolloutState.RUNNING: "updating",
@@ -162,3 +169,28 @@ def _service_status_to_json(service: Service) -> Json:
         "DesiredTasks": desired,
         "CompletedTasks": completed,
     }
+
+
+def is_rolled_back(service: Service) -> bool:
+    """Return whether a service's tasks return, or have returned, to an older revision.
+
+    Swarm replaces a failed spec with the previous one. dray keeps the failed revision as the
+    newest, and records in the rollout that tasks return to an older one.
+    """
+    states = (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK)
+    return service.rollout is not None and service.rollout.state in states
+
+
+def is_rollout_continued(rollout: Rollout, target: ServiceSpec, newest: ServiceSpec) -> bool:
+    """Return whether the rollout of `target` also applies to a newer revision.
+
+    This anticipates the leader, which updates or drops the rollout a moment after a change.
+    """
+    if rollout.state is RolloutState.RUNNING:
+        return newest.keeps_tasks_of(target)
+    return target.scaled(newest.mode.replicas) == newest
+
+
+def build_restored_spec(older: ServiceSpec, failed: ServiceSpec) -> ServiceSpec:
+    """Return the spec in effect after a rollback; the number of replicas is not rolled back."""
+    return replace(build_rollback_spec(older, failed), task=older.task, mode=failed.mode)

@@ -18,8 +18,7 @@ from dray.deploy.images.docker_client import (
     tag_image,
 )
 from dray.deploy.images.image_transfer import select_images_to_send, with_content_references
-from dray.deploy.options import DeployOptions
-from dray.deploy.output import DeployOutput
+from dray.deploy.options import DeployOptions, DeployOutput
 from dray.errors import FailedPrecondition
 from dray.images import names_registry
 from dray.model import ProjectSpec
@@ -47,9 +46,8 @@ def build_images(
     if not options.no_build and not options.dry_run:
         _build_and_push(options, output, loaded, environment, deployed)
     names = {service.name for service in loaded.project.services}
-    selected = tuple(
-        spec for spec in loaded.builds if spec.service in names
-    )  # without the services that they build on
+    # Without the services that they build on.
+    selected = tuple(spec for spec in loaded.builds if spec.service in names)
     loaded = dataclasses.replace(loaded, builds=selected)
     try:
         local = _inspect_built_images(loaded.builds) if has_docker_command() else {}

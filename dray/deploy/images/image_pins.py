@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Final, Protocol
 
 from dray.clock import Clock, SystemClock
 from dray.deploy.images.pin_rules import (
@@ -26,21 +26,30 @@ from dray.deploy.images.pin_rules import (
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.images import IMAGES_PER_QUERY_MAX, registry_of
 from dray.model import NodeCondition
-from dray.views import ImageInfo, ImageLookup, ImageQuery, SlotState
+from dray.views import (
+    FetchImageResponse,
+    GetProjectResponse,
+    ImageFetch,
+    ImageInfo,
+    ImageLookup,
+    ImageQuery,
+    ListNodesResponse,
+    ListTasksResponse,
+    SlotState,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from dray.deploy.images.calls import ImageCalls
     from dray.model import ImagePin, ProjectSpec, ServiceSpec
+
 
 __all__ = ["pin_images"]
 
 QUERIED_NODES_MAX: Final = 8  # that are asked for their local images
 REGISTRY_LOOKUP_NODES_MAX: Final = 3  # that try a registry, one after the other
-FILTERED_SERVICES_MAX: Final = (
-    100  # services whose tasks are listed by name; of more, all tasks are
-)
+# Services whose tasks are listed by name; of more, all tasks are.
+FILTERED_SERVICES_MAX: Final = 100
 ENGINE_TIMEOUT_S: Final = 5.0
 REGISTRY_TIMEOUT_S: Final = 20.0  # without a result; after half of it no further node is asked
 
@@ -286,3 +295,31 @@ def _collect_node_results(
             for image_id, node in running.items()
         ),
     )
+
+
+class ImageCalls(Protocol):
+    """A part of `Client`, which a scheduler also serves to itself."""
+
+    async def get_project(self, project: str, /, *, with_environment: bool) -> GetProjectResponse:
+        """Return a project's spec, or raise NotFound."""
+        ...
+
+    async def list_nodes(self) -> ListNodesResponse:
+        """Return all nodes."""
+        ...
+
+    async def list_tasks(self, project: str, services: Sequence[str], /) -> ListTasksResponse:
+        """Return the tasks of a project's services."""
+        ...
+
+    def inspect_images(
+        self, node: str, query: ImageQuery, *, project: str
+    ) -> AsyncGenerator[ImageInfo, None]:
+        """Have a node look images up."""
+        ...
+
+    def fetch_image(
+        self, node: str, image: ImageFetch, *, project: str
+    ) -> AsyncGenerator[FetchImageResponse, None]:
+        """Have a node pull an image."""
+        ...

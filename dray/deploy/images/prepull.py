@@ -13,6 +13,7 @@ from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from dray.deploy.images.image_pins import FILTERED_SERVICES_MAX
 from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, ResourceExhausted
 from dray.images import abbreviate_digests, is_sent, registry_of
@@ -20,8 +21,8 @@ from dray.model import GLOBAL_KINDS, PullPolicy
 from dray.views import ImageFetch, SlotState
 
 if TYPE_CHECKING:
-    from dray.deploy.images.calls import ImageCalls
-    from dray.deploy.output import DeployOutput
+    from dray.deploy.images.image_pins import ImageCalls
+    from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec, ServiceSpec
 
 __all__ = ["PULL_FAILURE_HINT", "prepull_images"]
@@ -29,9 +30,6 @@ __all__ = ["PULL_FAILURE_HINT", "prepull_images"]
 _T = TypeVar("_T")
 
 CONCURRENT_PULLS_MAX: Final = 4  # images at the same time, and nodes that fetch one of them
-FILTERED_SERVICES_MAX: Final = (
-    100  # services whose tasks are asked for by name; of more, all tasks are
-)
 PREPULL_TIMEOUT_S: Final = 1_800.0  # after that, the rollout starts without waiting for the images
 PULL_FAILURE_HINT: Final = (
     "correct its name, log in to its registry with `docker login`, or try again"
@@ -183,11 +181,8 @@ class _PullBatch:
         return has_any
 
     async def _pull_on_node(self, node: str) -> bool:
-        image, name, progress = (
-            self._pending_pull.image,
-            self._pending_pull.display_name,
-            self._progress,
-        )
+        image, name = self._pending_pull.image, self._pending_pull.display_name
+        progress = self._progress
         replies = self._client.fetch_image(node, image, project=self._project)
         try:
             async with contextlib.aclosing(replies):

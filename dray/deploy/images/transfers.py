@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self, TextIO
 
 from dray.utils.terminal_text import escape_line
@@ -70,12 +69,7 @@ class TransferDisplay:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         if self._live_display is not None:
             self._live_display.stop()
 
@@ -92,12 +86,8 @@ class TransferDisplay:
     ) -> None:
         """Record a node's progress on an image."""
         if self._is_terminal:
-            self._transfers_by_image.setdefault(
-                image, ImageTransferProgress(verb)
-            ).done_and_total_bytes_by_node[node] = (
-                done_bytes,
-                total_bytes,
-            )
+            transfer = self._transfers_by_image.setdefault(image, ImageTransferProgress(verb))
+            transfer.done_and_total_bytes_by_node[node] = (done_bytes, total_bytes)
             self._start_live_display()
 
     def mark_finished(self, image: str, node: str) -> None:

@@ -8,8 +8,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.deploy.rollout.crashes import CrashTracker
-from dray.deploy.rollout.stability import TaskStabilityTracker
+from dray.deploy.rollout.stability import CrashTracker, TaskStabilityTracker
 from dray.model import JOB_KINDS, DependencyCondition, PublishedPort
 from dray.views import (
     ObjectChange,

@@ -14,10 +14,9 @@ from pathlib import Path
 import pytest
 
 from dray.clock import SystemClock
-from dray.docker_api.access_store import AccessStore
 from dray.docker_api.engine import EngineProxy
-from dray.docker_api.gate import AccessGate
-from dray.docker_api.peers import PeerResolver
+from dray.docker_api.gate import AccessGate, AccessStore
+from dray.docker_api.node_sockets import PeerResolver
 from dray.errors import DrayError, PermissionDenied, Unavailable
 from dray.views import EngineAccess, GetClusterInfoResponse
 from tests.builders import task_id

@@ -15,13 +15,13 @@ from pathlib import Path
 import pytest
 
 from dray.host.layout import HostLayout
-from dray.host.processes import DRAY
 from dray.host.supervision.control import (
     open_control_socket,
     send_control_request,
     serve_control_requests,
 )
 from dray.host.supervision.daemons import DAEMON_STOP_ORDER, Daemon, Program
+from dray.host.supervision.processes import DRAY
 from dray.host.supervision.services import ForegroundServiceManager, control_socket_path
 from dray.host.supervision.supervisor import ProcessSupervisor
 from dray.retry import Backoff

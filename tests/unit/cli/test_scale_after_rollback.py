@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.deploy.rollout.crashes import CRASH_LOOP_TIMEOUT_S
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
+from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S
 from dray.model import Health
 from dray.views import ObjectChange, RolloutState, SlotState, SlotStateCount, Task
 from tests.unit.cli.views.builders import a_service_view, a_task_view

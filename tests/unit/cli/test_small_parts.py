@@ -37,8 +37,12 @@ from dray.cli.views.text import (
 )
 from dray.cli.views.top import TopState
 from dray.compose import Loaded, LoadRequest, load
-from dray.deploy.deployment import _warn_about_orphans, add_source_position
-from dray.deploy.selection import apply_scale_overrides, select_services
+from dray.deploy.deployment import (
+    _warn_about_orphans,
+    add_source_position,
+    apply_scale_overrides,
+    select_services,
+)
 from dray.errors import AlreadyExists, FailedPrecondition, NotFound
 from dray.files import DiskFiles
 from dray.model import (

@@ -23,7 +23,7 @@ from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.routes import route_request
 from dray.docker_api.engine import EngineProxy
 from dray.docker_api.events import EventsHandler
-from dray.docker_api.replies import StreamReply
+from dray.docker_api.wire import StreamReply
 from dray.errors import PermissionDenied, Unavailable
 from dray.model import ClusterRecord, Event, EventKind, EventLevel
 from dray.node.agent.core.identity import NodeConfig

@@ -8,7 +8,7 @@ import pytest
 
 from dray.docker_api.core.changes import parse_registry_auth_header
 from dray.docker_api.core.entries import parse_filters
-from dray.docker_api.core.requests import parse_body
+from dray.docker_api.core.values import parse_body
 from dray.errors import InvalidRequest
 
 DEEP = b"[" * 200_000

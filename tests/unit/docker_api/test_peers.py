@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.docker_api.peers import parse_cgroup_container_ids
+from dray.docker_api.node_sockets import parse_cgroup_container_ids
 
 OUTER, INNER = "a" * 64, "b" * 64
 

@@ -15,9 +15,8 @@ from dray.docker_api.core.names import (
     ProjectResources,
     index_resource_names,
 )
-from dray.docker_api.core.requests import parse_body
 from dray.docker_api.core.service_requests import apply_service_changes, parse_service_request
-from dray.docker_api.core.values import derive_object_id
+from dray.docker_api.core.values import derive_object_id, parse_body
 from dray.errors import InvalidRequest, NotFound
 from dray.model import (
     Healthcheck,

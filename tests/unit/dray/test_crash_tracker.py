@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from dray.deploy.rollout.crashes import CRASH_LOOP_TIMEOUT_S, CrashTracker
+from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S, CrashTracker
 from dray.views import SlotState
 from tests.builders import a_service
 

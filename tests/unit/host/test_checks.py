@@ -13,7 +13,7 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.host import checks
-from dray.host.core.host_facts import EncryptionNeed
+from dray.host.core.preflight import EncryptionNeed
 from dray.host.layout import HostLayout
 from dray.machine.tools import CommandFailed
 from dray.node.network.core.table import ruleset

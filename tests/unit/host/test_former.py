@@ -13,7 +13,7 @@ from dray.cli.commands.join import prepare_host_setup
 from dray.cli.context import Context
 from dray.cli.settings import CliSettings
 from dray.host.layout import HostLayout
-from dray.host.legacy_membership import LegacyNode, read_legacy_node
+from dray.host.membership import LegacyNode, read_legacy_node
 from dray.model import ClusterRecord
 from dray.node.agent.core.identity import NodeConfig
 from dray.node.agent.disk.data_directory import DataDirectory

@@ -17,9 +17,11 @@ from dray.host.leaving import (
     LeaveActions,
     LeaveOptions,
     NodeRegistration,
+    existing_dray_paths,
     leave_cluster,
+    remove_dray_files,
+    unused_path_for_kept_data,
 )
-from dray.host.removal import existing_dray_paths, remove_dray_files, unused_path_for_kept_data
 from dray.host.settings_files import read_environment_file
 
 ALL = [

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from dray.host.core.addresses import describe_public_address
-from dray.host.core.link import PINGED_PEERS_MAX, explain_missing_link, select_peers
+from dray.host.core.reachability import (
+    PINGED_PEERS_MAX,
+    describe_public_address,
+    explain_missing_link,
+    select_peers,
+)
 from dray.machine.core.ranges import HostRoute
 from dray.names import NodeId
 from dray.node.interfaces import NetworkConfig, NetworkPeer

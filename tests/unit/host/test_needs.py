@@ -6,8 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.host.core.findings import report
-from dray.host.core.host_facts import (
+from dray.host.core.preflight import (
     EncryptionNeed,
     EngineFacts,
     EngineState,
@@ -15,6 +14,7 @@ from dray.host.core.host_facts import (
     InitSystem,
     KernelFacts,
     SetupPlan,
+    report,
 )
 from dray.host.core.requirements import check_requirements
 from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM

@@ -6,13 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from dray.host.core.findings import PreflightFinding
-from dray.host.core.host_facts import HostFacts, SetupPlan
 from dray.host.core.network_requirements import (
     check_network,
     choose_cluster_cidrs,
     find_unused_private_cidr,
 )
+from dray.host.core.preflight import HostFacts, PreflightFinding, SetupPlan
 from dray.machine.core.ranges import HostRoute
 
 USES = "this host uses a part of the cluster's range"

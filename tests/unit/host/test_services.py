@@ -10,8 +10,8 @@ import pytest
 
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
+from dray.host.leaving import existing_dray_paths
 from dray.host.packaged import start_missing_docker_api
-from dray.host.removal import existing_dray_paths
 from dray.host.supervision.services import (
     IGNORE_DEPENDENCIES_FLAG,
     ForegroundServiceManager,

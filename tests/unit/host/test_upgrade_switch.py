@@ -15,8 +15,7 @@ from dray.host.layout import HostLayout
 from dray.host.store.program import read_recorded_etcd_minor, record_etcd_minor
 from dray.host.upgrade.core import STABLE_S, TrialSample
 from dray.host.upgrade.etcd import upgrade_etcd
-from dray.host.upgrade.switch import StepFailed, TrialPlan, switch_daemons
-from dray.host.upgrade.trials import SystemdTrials
+from dray.host.upgrade.switch import StepFailed, SystemdTrials, TrialPlan, switch_daemons
 from dray.machine.upgrade_job import INTERRUPTED_PROBLEM, UpgradeJob
 
 PYTHON = Path("/opt/dray/0.2.0/bin/python")

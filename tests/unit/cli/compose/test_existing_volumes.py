@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.deploy.existing_volumes import check_existing_compose_volumes
+from dray.deploy.volume_checks import check_existing_compose_volumes
 from dray.errors import FailedPrecondition, NotFound
 from dray.model import (
     ConstraintOp,

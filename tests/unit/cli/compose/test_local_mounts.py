@@ -18,8 +18,7 @@ from dray.compose.mounts.local_mounts import (
     replace_mounts_with_copies,
 )
 from dray.compose.mounts.mount_plan import ClusterFacts, MountPlan, plan_mounts
-from dray.deploy.local_files import read_mount_source
-from dray.deploy.mount_check import build_cluster_facts
+from dray.deploy.local_files import build_cluster_facts, read_mount_source
 from dray.files import DiskFiles
 from dray.model import ContainerSpec, Mount, MountKind, ProjectSpec
 from tests.builders import an_info

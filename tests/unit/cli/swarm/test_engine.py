@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dray.cli.swarm.core.suspension import build_suspended_spec, restore_original_spec
-from dray.cli.swarm.reading import read_swarm
+from dray.cli.swarm.engine_calls import read_swarm
 from dray.cli.swarm.secrets import extract_secrets
 from dray.cli.swarm.swarm_services import SwarmServices
 from dray.docker_api.core.answers.log_frames import encode_frame

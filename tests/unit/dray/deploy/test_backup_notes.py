@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dray.deploy.backup_notes import list_backup_notes
-from dray.deploy.selection import select_services
+from dray.deploy.deployment import select_services
+from dray.deploy.notes import list_backup_notes
 from tests.unit.dray.compose.test_export import load_project
 
 DATA = "/var/lib/postgresql/data"

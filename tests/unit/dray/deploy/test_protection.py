@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.deploy.protection import STALE_PROBLEM_S, VERDICT_TIMEOUT_S, check_protection
+from dray.deploy.volume_checks import STALE_PROBLEM_S, VERDICT_TIMEOUT_S, check_protection
 from dray.errors import Unavailable
 from dray.model import Mount, MountKind, ProjectSpec, VolumeSpec
 from dray.views import ListReplicatedVolumesResponse, Replica, ReplicatedVolume

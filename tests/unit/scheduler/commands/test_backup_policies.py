@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.deploy.selection import select_services
+from dray.deploy.deployment import select_services
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.model import BackupPolicy, Hook, ProjectSpec, ServiceKey
 from dray.scheduler.commands.core import projects

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.cluster.revisions import build_rollback_spec
-from dray.deploy.selection import select_services
+from dray.deploy.deployment import select_services
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.model import ServiceKey
 from dray.scheduler.commands.core.releases import revert_project

@@ -15,8 +15,8 @@ from dray.cli.views.details import ExplainView
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import format_slot_counts
 from dray.cluster.node_messages import REBOOTED_REASON
-from dray.deploy.rollout.crashes import CRASH_LOOP_TIMEOUT_S
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
+from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S
 from dray.model import (
     AttemptReport,
     ConstraintOp,

@@ -12,8 +12,7 @@ from dray.compose.checks.replication import find_failover_groups
 from dray.compose.export import export_project
 from dray.compose.schema.json_schema import compose_schema
 from dray.convert import from_bytes, to_bytes
-from dray.deploy.backup_notes import list_backup_notes
-from dray.deploy.replication_notes import list_replication_notes
+from dray.deploy.notes import list_backup_notes, list_replication_notes
 from dray.model import VolumeLoss, VolumeSpec
 from tests.json_schema import violations
 from tests.unit.dray.compose.test_export import load_project, load_text

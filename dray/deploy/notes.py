@@ -1,17 +1,26 @@
-"""Reports what a deployment changes about backups, and new databases that have none. Pure."""
+"""Reports what a deployment changes about backups and replication. Pure.
+
+Values that may come from an encrypted env file are hidden.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
+from typing import Final
 
 from dray.compose.changes.backups import merge_backups
-from dray.compose.changes.diff import diff_backups
+from dray.compose.changes.diff import diff_backups, diff_replication
 from dray.compose.checks.backups import find_source_problem, normalize_volume
 from dray.compose.checks.databases import find_database_mounts
 from dray.model import GLOBAL_KINDS, JOB_KINDS, BackupPolicy, MountKind, ProjectSpec
+from dray.views import ServiceChange, SpecChange
 
 __all__ = ["list_backup_notes"]
+
+# A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
+_VISIBLE_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
+_HIDDEN: Final = "(hidden)"
 
 
 def list_backup_notes(
@@ -36,7 +45,7 @@ def list_backup_notes(
     changes = diff_backups(old.backups, backups)
     if is_confidential:
         changes = [
-            replace(change, before=change.before and "(hidden)", after=change.after and "(hidden)")
+            replace(change, before=change.before and _HIDDEN, after=change.after and _HIDDEN)
             for change in changes
         ]
     names = dict.fromkeys(_find_unprotected_databases(old, project, backups))
@@ -70,3 +79,44 @@ def _find_unprotected_databases(
             ):
                 is_bind = mount.kind is MountKind.BIND
                 yield source if is_bind else f"{project.name}/{source}"
+
+
+def list_replication_notes(
+    deployed: ProjectSpec | None, project: ProjectSpec, *, is_confidential: bool = False
+) -> list[str]:
+    """Return the lines about `copies` and `every`; no service changes, so nothing else shows them.
+
+    Args:
+        deployed: The project before the deployment; None: it is new.
+        project: What the deployment applies.
+        is_confidential: Values may come from an encrypted env file, so none is shown.
+    """
+    existing = {volume.key: volume for volume in deployed.volumes} if deployed else {}
+    notes: list[str] = []
+    for volume in project.volumes:
+        old = existing.get(volume.key)
+        if old is None or old.name != volume.name:
+            continue
+        notes += [
+            f"note: {change.path} changes" if is_confidential else f"note: {change}"
+            for change in diff_replication(old, volume)
+        ]
+        if (old.copies > 1) != (volume.copies > 1):
+            kind = "a replicated" if volume.copies > 1 else "a plain"
+            notes.append(
+                f"note: {project.name}/{volume.key} becomes {kind} volume shortly after the "
+                "deployment; its services are stopped while the data is copied on its node, and "
+                "`dray volume ls` shows the progress"
+            )
+    return notes
+
+
+def hide_values(change: ServiceChange) -> ServiceChange:
+    """Return a change that still names what differs."""
+    return replace(change, changes=tuple(map(_hide_value, change.changes)))
+
+
+def _hide_value(change: SpecChange) -> SpecChange:
+    if change.path.startswith(_VISIBLE_PATHS):
+        return change
+    return replace(change, before=change.before and _HIDDEN, after=change.after and _HIDDEN)

@@ -1,27 +1,27 @@
-"""Decides what to tell the user about an advertise address that dray chose."""
+"""Decides whether other nodes can reach a host at its address, and explains why they do not."""
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
-from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL
+from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL, is_mesh_address
+from dray.cluster.ports import GOSSIP_PORT
 from dray.errors import FailedPrecondition
-
-__all__ = [
-    "IPV6_NEEDS_ENCRYPTION",
-    "check_address_family",
-    "check_mesh_node",
-    "check_public_addresses",
-    "describe_public_address",
-]
+from dray.machine.core.ranges import HostRoute
+from dray.model import NO_KEY
+from dray.node.interfaces import NetworkConfig, NetworkPeer
+from dray.node.network.core.table.ruleset import TUNNEL_NAME
+from dray.node.network.core.wireguard import describe_tunnel_ports
 
 IPV6_NEEDS_ENCRYPTION: Final = "nodes with IPv6 addresses are connected only through WireGuard"
 # RFC 1918, and the shared range of RFC 6598 that VPNs such as Tailscale use.
 _PRIVATE_NETWORKS: Final = tuple(
     map(ipaddress.IPv4Network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"))
 )
+
+PINGED_PEERS_MAX: Final = 8  # more than a cluster has managers
 
 
 def describe_public_address(address: str, host_addresses: Iterable[str]) -> str:
@@ -91,3 +91,63 @@ def check_public_addresses(unlabelled_managers: Sequence[str]) -> None:
 
 def _is_private(address: str) -> bool:
     return any(ipaddress.IPv4Address(address) in network for network in _PRIVATE_NETWORKS)
+
+
+def select_peers(
+    config: NetworkConfig, routes: Iterable[HostRoute], manager_addresses: Collection[str]
+) -> list[NetworkPeer]:
+    """Return some other nodes to which the tunnel has a route, managers first.
+
+    Without that route, a ping would leave by the default route, and a stranger could respond.
+    """
+    routed = {route.destination for route in routes if route.device == TUNNEL_NAME}
+    peers = [
+        peer for peer in config.peers if peer.node_id != config.node_id and peer.subnet in routed
+    ]
+    peers.sort(key=lambda peer: peer.address not in manager_addresses)
+    return peers[:PINGED_PEERS_MAX]
+
+
+def explain_missing_link(
+    address: str,
+    source_address: str,
+    peers: Sequence[NetworkPeer],
+    faults: Sequence[str],
+    *,
+    is_manager: bool,
+    key_number: int = NO_KEY,
+) -> FailedPrecondition:
+    """Return the error for a new node that reaches no other node through the tunnel.
+
+    Args:
+        address: The node's advertise address.
+        source_address: The host's address towards the managers; empty if unknown.
+        peers: The nodes that were pinged; none if gossip has found none.
+        faults: The faults that the node reports.
+        is_manager: Whether it has joined etcd, which has its address too.
+        key_number: The key that its tunnel sends with.
+    """
+    ports = describe_tunnel_ports(key_number)
+    if peers:
+        addresses = ", ".join(peer.address for peer in peers)
+        problem = f"gets no response through the tunnel from {addresses}"
+        hint = f"open {ports} between all nodes, and run this command again"
+    else:
+        problem = "has no connection to any other node"
+        hint = (
+            f"check that the other nodes run, open TCP and UDP port {GOSSIP_PORT} and {ports} "
+            "between all nodes, and run this command again"
+        )
+    if is_mesh_address(address):
+        hint = f"open {ports} on the managers, and run this command again"
+    elif source_address not in ("", address):
+        problem += f"; it reaches the managers from {source_address}"
+        hint = (
+            f"run {'`dray leave`, then ' if is_manager else ''}this command again with "
+            f"--advertise {source_address}"
+        )
+    message = (
+        f"this node is registered with the address {address}, but {problem}; its daemon is "
+        "stopped, so that it gets no tasks"
+    )
+    return FailedPrecondition("\n".join((message, *faults)), hint=hint)

@@ -1,20 +1,29 @@
-"""Parses a Docker API request and keeps its raw bytes, so that it can be proxied unchanged."""
+"""Reads the Docker API's HTTP requests, and sends its responses.
+
+A request keeps its raw bytes, so that it can be proxied unchanged.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
-from typing import Final, Self
+import contextlib
+import json
+from collections.abc import AsyncGenerator, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, Self, TypeAlias
 
 import h11
 
 from dray.errors import InvalidRequest
 
-__all__ = ["CHUNK_BYTES", "HEADER_BYTES_MAX", "IncomingRequest"]
+MalformedRequest: TypeAlias = h11.RemoteProtocolError
 
 CHUNK_BYTES: Final = 65_536  # per read, so that a slow reader applies backpressure
 HEADER_BYTES_MAX: Final = 1_048_576  # as the engine's; `docker build` sends all credentials in it
 _BODY_BYTES_MAX: Final = 16_777_216  # of a request that the cluster serves
+
+_JSON_HEADERS = {"Content-Type": "application/json"}
+_DRAIN_TIMEOUT_S: Final = 10.0  # for a client to notice an early response while it is still sending
 
 
 class IncomingRequest:
@@ -47,7 +56,7 @@ class IncomingRequest:
             begun: Bytes of the request that were already read.
 
         Raises:
-            h11.RemoteProtocolError: It is not valid HTTP/1.1.
+            MalformedRequest: It is not valid HTTP/1.1.
         """
         incoming = cls()
         data = begun or await reader.read(CHUNK_BYTES)
@@ -62,7 +71,7 @@ class IncomingRequest:
         """Take bytes from the client.
 
         Raises:
-            h11.RemoteProtocolError: They are no HTTP/1.1.
+            MalformedRequest: They are no HTTP/1.1.
         """
         self.parser.receive_data(data)
         while True:
@@ -128,3 +137,118 @@ class IncomingRequest:
             except h11.RemoteProtocolError as error:
                 raise InvalidRequest(f"malformed request: {error}") from error
         return bytes(self._body)
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """A complete response: body, HTTP status and headers."""
+
+    body: bytes
+    status: int = 200
+    headers: Mapping[str, str] = field(default_factory=lambda: _JSON_HEADERS)
+
+
+@dataclass(frozen=True, slots=True)
+class StreamReply:
+    """A streaming response: its chunks, each sent immediately, and its content type."""
+
+    chunks: AsyncGenerator[bytes, None]
+    content_type: str
+
+
+HandlerResult: TypeAlias = Reply | StreamReply | None
+"""A handler's result; None means that the request is proxied to the engine."""
+
+
+def json_reply(value: Any, status: int = 200) -> Reply:
+    """Return a JSON response."""
+    return Reply(json.dumps(value, separators=(",", ":")).encode() + b"\n", status)
+
+
+def error_reply(status: int, message: str) -> Reply:
+    """Return an error response in Docker's format."""
+    return json_reply({"message": message}, status)
+
+
+async def drain_client(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Half-close the connection, and discard input until the client closes it.
+
+    A client that is still sending when the connection closes reports a broken pipe instead of the
+    response.
+    """
+    writer.write_eof()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_DRAIN_TIMEOUT_S):
+            while await reader.read(CHUNK_BYTES):
+                pass
+
+
+async def send_response(
+    response: Reply | StreamReply,
+    request: IncomingRequest,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> bool:
+    """Send a response; return whether the connection may have another request."""
+    parser = request.parser
+    if isinstance(response, Reply):
+        headers = [*response.headers.items(), ("Content-Length", str(len(response.body)))]
+    else:
+        headers = [("Content-Type", response.content_type)]
+    if not request.is_complete:
+        headers.append(("Connection", "close"))
+    status = response.status if isinstance(response, Reply) else 200
+    writer.write(parser.send(h11.Response(status_code=status, headers=headers)) or b"")
+    if isinstance(response, Reply):
+        if request.method != "HEAD":
+            writer.write(parser.send(h11.Data(data=response.body)) or b"")
+    else:
+        await _send_stream(response.chunks, request, reader, writer)
+    writer.write(parser.send(h11.EndOfMessage()) or b"")
+    await writer.drain()
+    return request.is_complete and parser.our_state is h11.DONE
+
+
+async def _send_stream(
+    chunks: AsyncGenerator[bytes, None],
+    request: IncomingRequest,
+    reader: asyncio.StreamReader,
+    writer: asyncio.StreamWriter,
+) -> None:
+    """Send chunks as they arrive, until they end or the client disconnects."""
+
+    async def send() -> None:
+        async with contextlib.aclosing(chunks):
+            async for chunk in chunks:
+                writer.write(request.parser.send(h11.Data(data=chunk)) or b"")
+                await writer.drain()
+
+    async def watch() -> None:
+        while not request.trailing_data:
+            request.trailing_data = await reader.read(CHUNK_BYTES)
+            if not request.trailing_data:
+                raise ConnectionError("the client has disconnected")
+
+    await writer.drain()
+    sending, watching = asyncio.create_task(send()), asyncio.create_task(watch())
+    try:
+        await asyncio.wait({sending, watching}, return_when=asyncio.FIRST_COMPLETED)
+        if watching.done():
+            watching.result()
+        await sending
+    finally:
+        for task in (sending, watching):
+            task.cancel()
+        await asyncio.wait({sending, watching})
+
+
+async def reject_malformed_request(
+    writer: asyncio.StreamWriter, error: h11.RemoteProtocolError
+) -> None:
+    """Send an error response to a malformed HTTP request."""
+    parser = h11.Connection(h11.SERVER)
+    reply = error_reply(error.error_status_hint, f"malformed request: {error}")
+    headers = [("Connection", "close"), ("Content-Length", str(len(reply.body)))]
+    writer.write(parser.send(h11.Response(status_code=reply.status, headers=headers)) or b"")
+    writer.write(parser.send(h11.Data(data=reply.body)) or b"")
+    await writer.drain()

@@ -1,7 +1,8 @@
-"""Reads this host's membership in an external-etcd cluster, for migrating it with `dray secure`."""
+"""Reads this host's membership in a cluster, or in one that `dray secure` has yet to migrate."""
 
 from __future__ import annotations
 
+import os
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -9,13 +10,59 @@ from typing import TYPE_CHECKING
 from dray.addresses import HostPort
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
-from dray.host.settings_files import read_environment_file
+from dray.host.settings_files import (
+    read_environment_file,
+    read_node_settings,
+    read_scheduler_settings,
+)
+from dray.host.store.members import has_etcd_data
+from dray.host.store.settings import read_member_name_and_address
 from dray.node.agent.disk.data_directory import DataDirectory
 
 if TYPE_CHECKING:
     from dray.scheduler.settings import SchedulerSettings
 
-__all__ = ["LegacyNode", "check_can_migrate", "read_legacy_node", "read_legacy_scheduler"]
+
+@dataclass(frozen=True, slots=True)
+class ClusterMembership:
+    """This host's identity in its cluster; unknown fields are empty.
+
+    Attributes:
+        name: The node's name.
+        address: Its advertise address.
+        docker_host: Its Docker Engine's socket.
+        cluster_id: The cluster's id.
+    """
+
+    name: str = ""
+    address: str = ""
+    docker_host: str = ""
+    cluster_id: str = ""
+
+
+def read_cluster_membership(layout: HostLayout) -> ClusterMembership:
+    """Return the local node's identity, or else that of the local etcd, as after a restore.
+
+    Nothing is known if `dray init` or `dray join` has not finished, or the caller is not root.
+
+    Raises:
+        DrayError: A setting is wrong, or a file cannot be read.
+    """
+    if os.geteuid() != 0:
+        return ClusterMembership()
+    if not layout.setup_marker_file.exists() and layout.node_settings_file.is_file():
+        settings = read_node_settings(layout)
+        files = settings.tls_files
+        disk = DataDirectory(settings.data_dir)
+        is_cluster_issued = files is not None and files.cert == layout.node_tls_files.cert
+        if is_cluster_issued and (config := disk.read_config()) is not None:
+            record = config.record
+            return ClusterMembership(
+                record.name, settings.advertise, settings.docker_host, record.cluster_id
+            )
+    if not has_etcd_data(layout):
+        return ClusterMembership()
+    return ClusterMembership(*read_member_name_and_address(layout))
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,11 +95,9 @@ def read_legacy_node(layout: HostLayout) -> LegacyNode | None:
         layout.node_settings_file.is_file()
     ):
         return None
-    from dray.node.settings import NodeSettings
-
-    settings = NodeSettings.load([], variables, default_file=layout.node_settings_file)
+    settings = read_node_settings(layout)
     files = settings.tls_files
-    unfinished = layout.settings_directory / "unfinished"  # as `SetupSteps` writes it
+    unfinished = layout.setup_marker_file
     is_interrupted = unfinished.is_file() and unfinished.read_text() == "dray secure\n"
     if files is not None and files.cert == layout.node_tls_files.cert and not is_interrupted:
         return None
@@ -81,9 +126,7 @@ def read_legacy_scheduler(layout: HostLayout) -> SchedulerSettings:
         raise FailedPrecondition(
             "there is no scheduler on this host", hint="run it on a host that has a scheduler"
         )
-    from dray.scheduler.settings import SchedulerSettings
-
-    return SchedulerSettings.load([], variables, default_file=layout.scheduler_settings_file)
+    return read_scheduler_settings(layout)
 
 
 def check_can_migrate(
