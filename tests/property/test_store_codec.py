@@ -26,8 +26,6 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
 from dray.scheduler.store.core import alert_records, keys, records, volume_records
-from dray.scheduler.store.core import volume_records as operation_records
-from dray.scheduler.store.core import volume_records as replication_records
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
 from dray.scheduler.store.core.codec import StoredValue, decode, decode_as, encode
 from dray.scheduler.store.core.keys import KeyKind, parse_key
@@ -70,8 +68,6 @@ RECORD_MODULES = [
         records,
         alert_records,
         volume_records,
-        operation_records,
-        replication_records,
         replication,
     )
 ]
@@ -161,12 +157,11 @@ def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataOb
 def test_records_and_messages_mirror_each_other() -> None:
     """Every class of `records` has a message and the other way round."""
     names = {
-        *records.__all__,
-        *volume_records.__all__,
-        *replication_records.__all__,
-        *operation_records.__all__,
+        name
+        for module in (records, alert_records, volume_records)
+        for name, value in vars(module).items()
+        if isinstance(value, type) and value.__module__ == module.__name__
     }
-    names.update(alert_records.__all__)
     assert names == set(records_pb2.DESCRIPTOR.message_types_by_name)
 
 
