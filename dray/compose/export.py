@@ -45,6 +45,7 @@ from dray.model import (
     UpdatePolicy,
     VolumeSpec,
 )
+from dray.model.container import SIMPLE_KEYS
 from dray.units import format_bytes, format_cpus, format_duration
 
 __all__ = ["HIDDEN_VALUE_PLACEHOLDER", "export_project", "hide_sensitive_values"]
@@ -68,27 +69,22 @@ _HEALTHCHECK_TEST_PREFIXES: Final = {
 _UNIT_SUFFIXES: Final = ("_s", "_us", "_bytes")
 # By model field: its Compose key, unless that is the name without a unit suffix.
 _COMPOSE_KEYS_BY_FIELD: Final = {
+    **{key.field.rpartition(".")[2]: name for name, key in SIMPLE_KEYS.items()},
     "attempts_max": "max_attempts",
     "body_bytes_max": "body_max",
-    "cgroup_mode": "cgroup",
     "connections_target": "connections",
     "cpu_millis": "cpus",
     "cpu_percent_target": "cpu_percent",
     "failure_ratio_max": "max_failure_ratio",
     "gateway_priority": "gw_priority",
-    "ipc_mode": "ipc",
     "is_consistent": "consistent",
     "kind": "type",
     "memory_percent_target": "memory_percent",
-    "memory_swap_bytes": "memswap_limit",
-    "memory_swappiness": "mem_swappiness",
-    "pid_mode": "pid",
     "replicas_max": "max",
     "replicas_min": "min",
     "replication_interval_s": "every",
     "requests_target": "requests",
     "stop_grace_s": "stop_grace_period",
-    "uts_mode": "uts",
     "volume_loss_max_s": "volume_loss",
 }
 

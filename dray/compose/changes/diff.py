@@ -31,6 +31,7 @@ from dray.model import (
     ServiceSpec,
     VolumeSpec,
 )
+from dray.model.container import SIMPLE_KEYS
 from dray.units import format_bytes, format_cpus, format_duration
 
 __all__ = [
@@ -124,25 +125,15 @@ _COMPOSE_PATHS_BY_REPLICATION_FIELD: Final = {
 }
 _ROUTE_ADDRESS_FIELDS: Final = frozenset({"scheme", "host", "path", "port"})
 _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
+    **{f"task.container.{key.field}": name for name, key in SIMPLE_KEYS.items()},
     "task.container.image.reference": "image",
     "task.container.image": "",
-    "task.container.security.pid_mode": "pid",
-    "task.container.security.ipc_mode": "ipc",
-    "task.container.security.uts_mode": "uts",
-    "task.container.security.cgroup_mode": "cgroup",
     "task.container.security": "",
     "task.container.stop_grace_s": "stop_grace_period",
     "task.container.image.pull_refresh_after_s": "pull_refresh_after",
     "task.container.limits.cpu_millis": "deploy.resources.limits.cpus",
     "task.container.limits.memory_bytes": "deploy.resources.limits.memory",
     "task.container.limits.pids": "deploy.resources.limits.pids",
-    "task.container.limits.memory_swap_bytes": "memswap_limit",
-    "task.container.limits.memory_swappiness": "mem_swappiness",
-    "task.container.limits.cpu_period_us": "cpu_period",
-    "task.container.limits.cpu_quota_us": "cpu_quota",
-    "task.container.limits.cpu_rt_period_us": "cpu_rt_period",
-    "task.container.limits.cpu_rt_runtime_us": "cpu_rt_runtime",
-    "task.container.limits.shm_size_bytes": "shm_size",
     "task.container.limits.blkio": "blkio_config",
     "task.container.limits": "",
     "task.container.mounts": "volumes",

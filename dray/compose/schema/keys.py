@@ -23,6 +23,7 @@ from dray.compose.schema.value_types import (
     union_of,
     with_doc_note,
 )
+from dray.model.container import SIMPLE_KEYS, KeyKind, SimpleKey
 
 __all__ = [
     "COMPOSE_FILE_TYPE",
@@ -452,175 +453,158 @@ _PROVIDER = record(
     "type",
 )
 
-_SERVICE = record(
-    {
-        "annotations": _merged_by_key(_KEY_VALUE_PAIRS),
-        "attach": mark_ignored(_OPTIONAL_BOOL, "`dray up` does not follow logs; use `dray logs`"),
-        "blkio_config": _BLKIO_CONFIG,
-        "build": replace(_BUILD, merge="build"),
-        "cap_add": _NAME_LIST,
-        "cap_drop": _NAME_LIST,
-        "cgroup": scalar("text", choices=("host", "private")),
-        "cgroup_parent": _STRING,
-        "command": replace(_COMMAND, prints_empty_value=True, merge="replace"),
-        "configs": replace(_FILE_MOUNTS, item_key="config"),
-        "container_name": with_doc_note(
-            scalar("text", pattern="[a-zA-Z0-9][a-zA-Z0-9_.-]+"),
-            "an additional DNS name of the service",
-        ),
-        "cpu_count": mark_ignored(
-            scalar("text", "integer", form="integer", minimum=0, cast="integer"),
-            f"{WINDOWS_ONLY_REASON}; use `cpus`",
-        ),
-        "cpu_percent": mark_ignored(
-            scalar("text", "integer", form="float", minimum=0, maximum=100, cast="float"),
-            f"{WINDOWS_ONLY_REASON}; use `cpus`",
-        ),
-        "cpu_period": _INTERPOLATED_INTEGER,
-        "cpu_quota": _INTERPOLATED_INTEGER,
-        "cpu_rt_period": _INTERPOLATED_INTEGER,
-        "cpu_rt_runtime": _INTERPOLATED_INTEGER,
-        "cpu_shares": _INTERPOLATED_INTEGER,
-        "cpus": replace(_CPUS, cast="float"),
-        "cpuset": _STRING,
-        "credential_spec": mark_unsupported(
-            record({"config": _STRING, "file": _STRING, "registry": _STRING}),
-            WINDOWS_ONLY_REASON,
-            "remove it",
-        ),
-        "depends_on": replace(_DEPENDS_ON, merge="dependencies"),
-        "deploy": _DEPLOY,
-        "develop": mark_ignored(_DEVELOP, "only `dray watch` and `dray up --watch` read it"),
-        "device_cgroup_rules": _UNIQUE_STRING_LIST,
-        "devices": replace(
-            list_of(
-                union_of(
-                    _STRING,
-                    record(
-                        {"source": _STRING, "target": _STRING, "permissions": _STRING}, "source"
-                    ),
-                )
-            ),
-            item_key="device",
-        ),
-        "dns": _merged_by_key(_STRING_OR_LIST),
-        "dns_opt": _merged_by_key(_UNIQUE_STRING_LIST),
-        "dns_search": _merged_by_key(_STRING_OR_LIST),
-        "domainname": _STRING,
-        "entrypoint": replace(_COMMAND, prints_empty_value=True, merge="replace"),
-        "env_file": with_doc_note(
-            replace(_ENV_FILE, merge="concatenate", item_key="path"), "`environment` wins"
-        ),
-        "environment": _merged_by_key(_ENV_VARIABLES),
-        "expose": with_doc_note(
-            replace(list_of(scalar("text", "number"), unique=True), item_key="text"),
-            "in a network, every port is reachable",
-        ),
-        "extends": union_of(
-            _STRING, record({"service": _STRING, "file": _STRING}, "service", extensions=False)
-        ),
-        "external_links": mark_unsupported(
-            _UNIQUE_STRING_LIST,
-            "a container that dray does not run has no name in the cluster",
-            "share an external network with its service",
-        ),
-        "extra_hosts": _EXTRA_HOSTS,
-        "gpus": union_of(
-            scalar("text", choices=("all",)),
-            list_of(record({**_DEVICE_REQUEST_FIELDS}, form="open")),
-        ),
-        "group_add": list_of(scalar("text", "number"), unique=True),
-        "healthcheck": _HEALTHCHECK,
-        "hostname": _STRING,
-        "image": with_doc_note(_STRING, "defaults to the image that `dray up` builds"),
-        "init": replace(_OPTIONAL_BOOL, cast="boolean"),
-        "ipc": _STRING,
-        "isolation": mark_unsupported(
-            _STRING, WINDOWS_ONLY_REASON, "remove it", neutral=("default",)
-        ),
-        "label_file": replace(union_of(_STRING, _STRING_LIST, form="texts"), merge="concatenate"),
-        "labels": _merged_by_key(_LABELS),
-        "links": _NAME_LIST,
-        "logging": replace(
-            record(
-                {
-                    "driver": _STRING,
-                    "options": map_of(scalar("text", "number", "null", form=""), form="options"),
-                }
-            ),
-            merge="logging",
-        ),
-        "mac_address": _STRING,
-        "mem_limit": _BYTE_SIZE,
-        "mem_reservation": scalar("text", "integer", form="bytes"),
-        "mem_swappiness": scalar("integer", "text", form="bytes"),
-        "memswap_limit": _BYTE_SIZE,
-        "models": _unsupported_models_type(replace(_MODELS_OF_SERVICE, merge="by name")),
-        "network_mode": _STRING,
-        "networks": replace(_SERVICE_NETWORKS, merge="by name"),
-        "oom_kill_disable": _INTERPOLATED_BOOL,
-        "oom_score_adj": scalar(
-            "text", "integer", form="integer", minimum=-1000, maximum=1000, cast="integer"
-        ),
-        "pid": scalar("text", "null"),
-        "pids_limit": _INTERPOLATED_INTEGER,
-        "platform": _STRING,
-        "ports": _PORTS,
-        "post_start": list_of(_LIFECYCLE_HOOK),
-        "pre_start": with_doc_note(
-            list_of(_PRE_START_HOOK), "each command is a job that the service waits for"
-        ),
-        "pre_stop": list_of(_LIFECYCLE_HOOK),
-        "privileged": _INTERPOLATED_BOOL,
-        "profiles": _NAME_LIST,
-        "provider": mark_unsupported(
-            _PROVIDER,
-            "dray does not run provider plugins",
-            "run it from an image, or pass its address in environment:",
-            is_vital=True,
-        ),
-        "pull_policy": scalar(
-            "text",
-            pattern="always|never|build|if_not_present|missing|refresh|daily|weekly"
-            "|every_([0-9]+[wdhms])+",
-        ),
-        "pull_refresh_after": scalar("text", form="unprinted"),
-        "read_only": _INTERPOLATED_BOOL,
-        "restart": _STRING,
-        "runtime": _STRING,
-        "scale": with_doc_note(
-            replace(_OPTIONAL_INTEGER, cast="integer"), "older form of deploy.replicas"
-        ),
-        "secrets": replace(_FILE_MOUNTS, item_key="secret"),
-        "security_opt": _UNIQUE_STRING_LIST,
-        "shm_size": _BYTE_SIZE,
-        "stdin_open": _INTERPOLATED_BOOL,
-        "stop_grace_period": _OPTIONAL_DURATION,
-        "stop_signal": _STRING,
-        "storage_opt": map_of(_ANY_SCALAR, form="options"),
-        "sysctls": _merged_by_key(_KEY_VALUE_PAIRS),
-        "tmpfs": _merged_by_key(_STRING_OR_LIST),
-        "tty": _INTERPOLATED_BOOL,
-        "ulimits": map_of(
-            replace(
-                _ulimit_type(replace(_INTEGER, cast="integer")), cast="integer", merge="replace"
+_TYPE_BY_KIND: Final[Mapping[KeyKind, ValueType]] = {
+    "text": _STRING,
+    "signal": _STRING,
+    "flag": _INTERPOLATED_BOOL,
+    "optional flag": replace(_OPTIONAL_BOOL, cast="boolean"),
+    "integer": _INTERPOLATED_INTEGER,
+    "microseconds": _INTERPOLATED_INTEGER,
+    "size": _BYTE_SIZE,
+    "list": _UNIQUE_STRING_LIST,
+    "names": _NAME_LIST,
+    "text or list": _merged_by_key(_STRING_OR_LIST),
+    "pairs": _merged_by_key(_KEY_VALUE_PAIRS),
+    "options": map_of(_ANY_SCALAR, form="options"),
+}
+
+
+def _build_simple_type(key: SimpleKey) -> ValueType:
+    if key.bounds is None:
+        return _TYPE_BY_KIND[key.kind]
+    low, high = key.bounds
+    return scalar("text", "integer", form="integer", minimum=low, maximum=high, cast="integer")
+
+
+_SERVICE_FIELDS = {
+    **{name: _build_simple_type(key) for name, key in SIMPLE_KEYS.items()},
+    # A simple key appears again only if its syntax or support differs from that of its kind.
+    "attach": mark_ignored(_OPTIONAL_BOOL, "`dray up` does not follow logs; use `dray logs`"),
+    "blkio_config": _BLKIO_CONFIG,
+    "build": replace(_BUILD, merge="build"),
+    "cgroup": scalar("text", choices=("host", "private")),
+    "command": replace(_COMMAND, prints_empty_value=True, merge="replace"),
+    "configs": replace(_FILE_MOUNTS, item_key="config"),
+    "container_name": with_doc_note(
+        scalar("text", pattern="[a-zA-Z0-9][a-zA-Z0-9_.-]+"),
+        "an additional DNS name of the service",
+    ),
+    "cpu_count": mark_ignored(
+        scalar("text", "integer", form="integer", minimum=0, cast="integer"),
+        f"{WINDOWS_ONLY_REASON}; use `cpus`",
+    ),
+    "cpu_percent": mark_ignored(
+        scalar("text", "integer", form="float", minimum=0, maximum=100, cast="float"),
+        f"{WINDOWS_ONLY_REASON}; use `cpus`",
+    ),
+    "cpus": replace(_CPUS, cast="float"),
+    "credential_spec": mark_unsupported(
+        record({"config": _STRING, "file": _STRING, "registry": _STRING}),
+        WINDOWS_ONLY_REASON,
+        "remove it",
+    ),
+    "depends_on": replace(_DEPENDS_ON, merge="dependencies"),
+    "deploy": _DEPLOY,
+    "develop": mark_ignored(_DEVELOP, "only `dray watch` and `dray up --watch` read it"),
+    "devices": replace(
+        list_of(
+            union_of(
+                _STRING,
+                record({"source": _STRING, "target": _STRING, "permissions": _STRING}, "source"),
             )
         ),
-        "use_api_socket": with_doc_note(
-            _STRICT_BOOL, "mounts `/var/run/docker.sock`, without your registry credentials"
+        item_key="device",
+    ),
+    "dns_opt": _merged_by_key(_UNIQUE_STRING_LIST),
+    "entrypoint": replace(_COMMAND, prints_empty_value=True, merge="replace"),
+    "env_file": with_doc_note(
+        replace(_ENV_FILE, merge="concatenate", item_key="path"), "`environment` wins"
+    ),
+    "environment": _merged_by_key(_ENV_VARIABLES),
+    "expose": with_doc_note(
+        replace(list_of(scalar("text", "number"), unique=True), item_key="text"),
+        "in a network, every port is reachable",
+    ),
+    "extends": union_of(
+        _STRING, record({"service": _STRING, "file": _STRING}, "service", extensions=False)
+    ),
+    "external_links": mark_unsupported(
+        _UNIQUE_STRING_LIST,
+        "a container that dray does not run has no name in the cluster",
+        "share an external network with its service",
+    ),
+    "extra_hosts": _EXTRA_HOSTS,
+    "gpus": union_of(
+        scalar("text", choices=("all",)),
+        list_of(record({**_DEVICE_REQUEST_FIELDS}, form="open")),
+    ),
+    "group_add": list_of(scalar("text", "number"), unique=True),
+    "healthcheck": _HEALTHCHECK,
+    "hostname": _STRING,
+    "image": with_doc_note(_STRING, "defaults to the image that `dray up` builds"),
+    "isolation": mark_unsupported(_STRING, WINDOWS_ONLY_REASON, "remove it", neutral=("default",)),
+    "label_file": replace(union_of(_STRING, _STRING_LIST, form="texts"), merge="concatenate"),
+    "labels": _merged_by_key(_LABELS),
+    "links": _NAME_LIST,
+    "logging": replace(
+        record(
+            {
+                "driver": _STRING,
+                "options": map_of(scalar("text", "number", "null", form=""), form="options"),
+            }
         ),
-        "user": _STRING,
-        "userns_mode": _STRING,
-        "uts": _STRING,
-        "volumes": replace(_VOLUMES_OF_SERVICE, item_key="volume"),
-        "volumes_from": with_doc_note(
-            _UNIQUE_STRING_LIST,
-            "the other service's bind mounts and named volumes",
-        ),
-        "working_dir": _STRING,
-    },
-    always=("command", "entrypoint"),
-)
+        merge="logging",
+    ),
+    "mac_address": _STRING,
+    "mem_limit": _BYTE_SIZE,
+    "mem_reservation": scalar("text", "integer", form="bytes"),
+    "mem_swappiness": scalar("integer", "text", form="bytes"),
+    "models": _unsupported_models_type(replace(_MODELS_OF_SERVICE, merge="by name")),
+    "network_mode": _STRING,
+    "networks": replace(_SERVICE_NETWORKS, merge="by name"),
+    "pid": scalar("text", "null"),
+    "pids_limit": _INTERPOLATED_INTEGER,
+    "platform": _STRING,
+    "ports": _PORTS,
+    "post_start": list_of(_LIFECYCLE_HOOK),
+    "pre_start": with_doc_note(
+        list_of(_PRE_START_HOOK), "each command is a job that the service waits for"
+    ),
+    "pre_stop": list_of(_LIFECYCLE_HOOK),
+    "profiles": _NAME_LIST,
+    "provider": mark_unsupported(
+        _PROVIDER,
+        "dray does not run provider plugins",
+        "run it from an image, or pass its address in environment:",
+        is_vital=True,
+    ),
+    "pull_policy": scalar(
+        "text",
+        pattern="always|never|build|if_not_present|missing|refresh|daily|weekly"
+        "|every_([0-9]+[wdhms])+",
+    ),
+    "pull_refresh_after": scalar("text", form="unprinted"),
+    "restart": _STRING,
+    "scale": with_doc_note(
+        replace(_OPTIONAL_INTEGER, cast="integer"), "older form of deploy.replicas"
+    ),
+    "secrets": replace(_FILE_MOUNTS, item_key="secret"),
+    "security_opt": _UNIQUE_STRING_LIST,
+    "stop_grace_period": _OPTIONAL_DURATION,
+    "tmpfs": _merged_by_key(_STRING_OR_LIST),
+    "ulimits": map_of(
+        replace(_ulimit_type(replace(_INTEGER, cast="integer")), cast="integer", merge="replace")
+    ),
+    "use_api_socket": with_doc_note(
+        _STRICT_BOOL, "mounts `/var/run/docker.sock`, without your registry credentials"
+    ),
+    "volumes": replace(_VOLUMES_OF_SERVICE, item_key="volume"),
+    "volumes_from": with_doc_note(
+        _UNIQUE_STRING_LIST,
+        "the other service's bind mounts and named volumes",
+    ),
+}
+_SERVICE = record(dict(sorted(_SERVICE_FIELDS.items())), always=("command", "entrypoint"))
 
 _NETWORK = union_of(
     _NULL,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from typing import Final
 
 from dray.compose.canonical.short_syntax import seccomp_profile_path
@@ -14,6 +13,7 @@ from dray.compose.project.containers.health import (
 )
 from dray.compose.project.containers.limits import convert_devices, convert_limits
 from dray.compose.project.containers.mounts import convert_file_mounts, convert_mounts
+from dray.compose.project.containers.simple_keys import convert_simple_keys
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     ContainerSpec,
@@ -24,8 +24,6 @@ from dray.model import (
     PullPolicy,
     Security,
 )
-
-__all__ = ["convert_container", "default_image_name"]
 
 DEFAULT_STOP_GRACE_S: Final = 10.0  # Docker's and Compose's default
 _PULL_POLICIES: Final = {
@@ -38,26 +36,6 @@ _PULL_POLICIES: Final = {
     "build": PullPolicy.MISSING,
 }
 _REFRESH_INTERVAL_BY_POLICY: Final = {"refresh": "1d", "daily": "1d", "weekly": "1w"}
-_SECURITY_KEYS: Final = frozenset(
-    {
-        "privileged",
-        "read_only",
-        "cap_add",
-        "cap_drop",
-        "security_opt",
-        "userns_mode",
-        "pid",
-        "ipc",
-        "uts",
-        "cgroup",
-        "cgroup_parent",
-        "device_cgroup_rules",
-        "sysctls",
-        "use_api_socket",
-        "credential_spec",
-    }
-)
-_SIGNAL_PATTERN: Final = re.compile(r"(SIG)?[A-Z][A-Z0-9+-]{1,15}|[1-9][0-9]?")
 
 
 def default_image_name(project: str, service: str) -> str:
@@ -73,17 +51,8 @@ def convert_container(service: ConfigCursor, project: str) -> ContainerSpec:
         entrypoint=service.child("entrypoint").as_optional_strings(),
         command=service.child("command").as_optional_strings(),
         environment=_service_environment(service),
-        user=service.child("user").as_str(),
-        group_add=service.child("group_add").as_strings(),
-        working_dir=service.child("working_dir").as_str(),
         hostname=service.child("hostname").as_str() or None,
-        domainname=service.child("domainname").as_str(),
         labels=service.child("labels").as_string_map(),
-        annotations=service.child("annotations").as_string_map(),
-        init=service.child("init").as_optional_bool(),
-        tty=service.child("tty").as_bool(),
-        stdin_open=service.child("stdin_open").as_bool(),
-        stop_signal=_parse_stop_signal(service.child("stop_signal")),
         stop_grace_s=service.child("stop_grace_period").as_duration_s(DEFAULT_STOP_GRACE_S),
         mounts=convert_mounts(service),
         configs=convert_file_mounts(service.child("configs"), "/"),
@@ -93,14 +62,10 @@ def convert_container(service: ConfigCursor, project: str) -> ContainerSpec:
         post_start=convert_hooks(service.child("post_start")),
         pre_stop=convert_hooks(service.child("pre_stop")),
         logging=_convert_logging(service.child("logging")),
-        dns=service.child("dns").as_strings(),
-        dns_search=service.child("dns_search").as_strings(),
-        dns_opt=service.child("dns_opt").as_strings(),
         extra_hosts=_parse_extra_hosts(service.child("extra_hosts")),
         security=_convert_security(service),
         limits=convert_limits(service),
-        runtime=service.child("runtime").as_str(),
-        isolation=service.child("isolation").as_str(),
+        **convert_simple_keys(service),
     )
 
 
@@ -143,13 +108,6 @@ def _parse_pull_policy(cursor: ConfigCursor) -> tuple[PullPolicy, float]:
     return PullPolicy.MISSING, 0.0
 
 
-def _parse_stop_signal(cursor: ConfigCursor) -> str:
-    text = cursor.as_str()
-    if text and _SIGNAL_PATTERN.fullmatch(text) is None:
-        cursor.report_deploy_error(f"{text!r} is not a signal", "write it as SIGTERM or 15")
-    return text
-
-
 def _parse_extra_hosts(cursor: ConfigCursor) -> tuple[tuple[str, str], ...]:
     """Return (name, address) of `name=address`, `name:address` or a mapping."""
     if not isinstance(cursor.value, list):
@@ -176,24 +134,11 @@ def _convert_logging(cursor: ConfigCursor) -> Logging:
 
 
 def _convert_security(service: ConfigCursor) -> Security:
-    if not service.has_any_key(_SECURITY_KEYS):
-        return Security()
     return Security(
-        privileged=service.child("privileged").as_bool(),
-        read_only=service.child("read_only").as_bool(),
-        cap_add=service.child("cap_add").as_strings(),
-        cap_drop=service.child("cap_drop").as_strings(),
         security_opt=_convert_security_options(service.child("security_opt")),
-        userns_mode=service.child("userns_mode").as_str(),
-        pid_mode=service.child("pid").as_str(),
-        ipc_mode=service.child("ipc").as_str(),
-        uts_mode=service.child("uts").as_str(),
-        cgroup_mode=service.child("cgroup").as_str(),
-        cgroup_parent=service.child("cgroup_parent").as_str(),
-        device_cgroup_rules=service.child("device_cgroup_rules").as_strings(),
-        sysctls=service.child("sysctls").as_string_map(),
         use_api_socket=service.child("use_api_socket").as_bool(),
         credential_spec=_convert_credential_spec(service.child("credential_spec")),
+        **convert_simple_keys(service, "security"),
     )
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from decimal import Decimal
 from typing import Final
 
+from dray.compose.project.containers.simple_keys import convert_simple_keys
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     BlkioDeviceRate,
@@ -18,32 +18,8 @@ from dray.model import (
     Ulimit,
 )
 
-__all__ = ["convert_devices", "convert_limits", "convert_reservations"]
-
-_LIMIT_KEYS: Final = frozenset(
-    {
-        "blkio_config",
-        "cpu_period",
-        "cpu_quota",
-        "cpu_rt_period",
-        "cpu_rt_runtime",
-        "cpu_shares",
-        "cpus",
-        "cpuset",
-        "mem_limit",
-        "mem_swappiness",
-        "memswap_limit",
-        "oom_kill_disable",
-        "oom_score_adj",
-        "pids_limit",
-        "shm_size",
-        "storage_opt",
-        "ulimits",
-    }
-)
 _RESERVATION_KEYS: Final = frozenset({"gpus", "mem_reservation", "pids_limit"})
 _GPU_CAPABILITY: Final = "gpu"
-_MICROSECONDS_PER_S: Final = 1_000_000
 
 
 def convert_limits(service: ConfigCursor) -> ResourceLimits:
@@ -52,10 +28,6 @@ def convert_limits(service: ConfigCursor) -> ResourceLimits:
     cpus = deploy_limits.child("cpus").as_optional_cpu_millis()
     memory = deploy_limits.child("memory").as_optional_size_bytes()
     pids = deploy_limits.child("pids").as_optional_int()
-    if not service.has_any_key(_LIMIT_KEYS):
-        return ResourceLimits(
-            cpu_millis=cpus or None, memory_bytes=memory or None, pids=pids or None
-        )
     legacy_cpus = service.child("cpus").as_optional_cpu_millis()
     legacy_memory = service.child("mem_limit").as_optional_size_bytes()
     legacy_pids = service.child("pids_limit").as_optional_int()
@@ -64,40 +36,10 @@ def convert_limits(service: ConfigCursor) -> ResourceLimits:
         cpu_millis=(cpus if cpus is not None else legacy_cpus) or None,
         memory_bytes=(memory if memory is not None else legacy_memory) or None,
         pids=(pids if pids is not None else legacy_pids) or None,
-        memory_swap_bytes=service.child("memswap_limit").as_optional_size_bytes(),
-        memory_swappiness=_parse_bounded_integer(service.child("mem_swappiness"), 0, 100),
-        cpu_shares=service.child("cpu_shares").as_optional_int(),
-        cpu_period_us=_parse_microseconds(service.child("cpu_period")),
-        cpu_quota_us=_parse_microseconds(service.child("cpu_quota")),
-        cpu_rt_period_us=_parse_microseconds(service.child("cpu_rt_period")),
-        cpu_rt_runtime_us=_parse_microseconds(service.child("cpu_rt_runtime")),
-        cpuset=service.child("cpuset").as_str(),
-        shm_size_bytes=service.child("shm_size").as_optional_size_bytes(),
-        oom_kill_disable=service.child("oom_kill_disable").as_bool(),
-        oom_score_adj=_parse_bounded_integer(service.child("oom_score_adj"), -1000, 1000),
         blkio=_convert_blkio(service.child("blkio_config")),
         ulimits=_convert_ulimits(service.child("ulimits")),
-        storage_opt=service.child("storage_opt").as_string_map(),
+        **convert_simple_keys(service, "limits"),
     )
-
-
-def _parse_bounded_integer(cursor: ConfigCursor, low: int, high: int) -> int | None:
-    value = cursor.as_optional_int()
-    if value is not None and not low <= value <= high:
-        cursor.report_deploy_error(f"{value} is outside {low} to {high}")
-        return None
-    return value
-
-
-def _parse_microseconds(cursor: ConfigCursor) -> int | None:
-    """Return microseconds of a number, or of a duration such as `1400us`."""
-    text = cursor.as_str()
-    if not cursor.is_set:
-        return None
-    if text.lstrip("+-").isdecimal():
-        return cursor.as_optional_int()
-    duration_s = cursor.as_optional_duration_s()
-    return None if duration_s is None else int(Decimal(str(duration_s)) * _MICROSECONDS_PER_S)
 
 
 def _convert_ulimits(cursor: ConfigCursor) -> tuple[Ulimit, ...]:

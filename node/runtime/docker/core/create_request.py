@@ -11,6 +11,7 @@ import math
 import posixpath
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Final, TypeAlias, assert_never
 
 from dray.model import (
@@ -27,6 +28,7 @@ from dray.model import (
     SlotKey,
     StringMap,
 )
+from dray.model.container import SIMPLE_KEYS
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.interface import (
     ContainerIdentity,
@@ -60,10 +62,8 @@ API_VERSION_MIN: Final[ApiVersion] = (1, 41)  # Docker 20.10; what every mapping
 # ignore the fields.
 CREATE_MOUNTPOINT_API_MIN: Final[ApiVersion] = (1, 42)
 ANNOTATIONS_API_MIN: Final[ApiVersion] = (1, 43)
-API_VERSION_1_44: Final[ApiVersion] = (
-    1,
-    44,
-)  # start interval, recursive read-only, MAC a network, CDI
+# Start interval, recursive read-only, a MAC address per network, CDI.
+API_VERSION_1_44: Final[ApiVersion] = (1, 44)
 VOLUME_SUBPATH_API_MIN: Final[ApiVersion] = (1, 45)
 IMAGE_MOUNT_API_MIN: Final[ApiVersion] = (1, 48)
 
@@ -121,6 +121,7 @@ def build_create_body(
     spec = request.spec
     body = _build_container_config(request, image_entrypoint)
     host = _build_host_config(request, api)
+    _add_simple_keys(body, host, spec)
     if cpus and spec.limits.cpu_millis is not None and spec.limits.cpu_millis > cpus * 1_000:
         del host["NanoCpus"]  # more than all CPUs: no limit, and the engine would refuse it
     if default_pids and not spec.limits.pids:
@@ -187,6 +188,17 @@ def _drop_empty(**fields: Json) -> JsonObject:
     return {name: value for name, value in fields.items() if value not in (None, "", (), {})}
 
 
+def _add_simple_keys(body: JsonObject, host: JsonObject, spec: ContainerSpec) -> None:
+    for key in SIMPLE_KEYS.values():
+        value = attrgetter(key.field)(spec)
+        if value in (None, "", ()) or (value is False and not key.sends_false):
+            continue
+        if isinstance(value, tuple):
+            value = dict(value) if isinstance(value[0], tuple) else list(value)
+        parent, _, name = key.docker.rpartition(".")
+        {"": body, "HostConfig": host}[parent][name] = value
+
+
 def _build_container_config(
     request: ContainerRequest, image_entrypoint: Sequence[str]
 ) -> JsonObject:
@@ -197,15 +209,9 @@ def _build_container_config(
         "Image": spec.image.reference,
         "Env": _build_env(request.environment, spec.environment),
         "Labels": {**dict(spec.labels), **build_identity_labels(request.identity), **extra_labels},
-        "Tty": spec.tty,
-        "OpenStdin": spec.stdin_open,
         "StopTimeout": math.ceil(spec.stop_grace_s),
         **_drop_empty(
-            User=spec.user,
-            WorkingDir=spec.working_dir,
             Hostname=request.hostname or spec.hostname or "",
-            Domainname=spec.domainname,
-            StopSignal=spec.stop_signal,
             Volumes={mount.target: {} for mount in spec.mounts if is_plain_anonymous_volume(mount)},
         ),
     }
@@ -286,18 +292,10 @@ def _build_host_config(request: ContainerRequest, api: ApiVersion) -> JsonObject
         # The node's agent restarts containers.
         "RestartPolicy": {"Name": "no"},
         **_drop_empty(
-            GroupAdd=list(spec.group_add) or None,
-            Annotations=dict(spec.annotations),
-            Init=spec.init,
             Devices=devices or None,
             DeviceRequests=requests or None,
             LogConfig=log,
-            Dns=list(spec.dns) or None,
-            DnsSearch=list(spec.dns_search) or None,
-            DnsOptions=list(spec.dns_opt) or None,
             ExtraHosts=[f"{name}:{address}" for name, address in spec.extra_hosts] or None,
-            Runtime=spec.runtime,
-            Isolation=spec.isolation,
         ),
         **_build_security_fields(spec.security),
         **_build_limit_fields(spec.limits),
@@ -310,24 +308,7 @@ def _build_security_fields(security: Security) -> JsonObject:
     # Docker's command line translates this option to these fields; the engine does not know it.
     is_unmasked = len(options) < len(security.security_opt)
     masks: JsonObject = {"MaskedPaths": [], "ReadonlyPaths": []} if is_unmasked else {}
-    return {
-        "Privileged": security.privileged,
-        "ReadonlyRootfs": security.read_only,
-        **masks,
-        **_drop_empty(
-            CapAdd=list(security.cap_add) or None,
-            CapDrop=list(security.cap_drop) or None,
-            SecurityOpt=options or None,
-            UsernsMode=security.userns_mode,
-            PidMode=security.pid_mode,
-            IpcMode=security.ipc_mode,
-            UTSMode=security.uts_mode,
-            CgroupnsMode=security.cgroup_mode,
-            CgroupParent=security.cgroup_parent,
-            DeviceCgroupRules=list(security.device_cgroup_rules) or None,
-            Sysctls=dict(security.sysctls),
-        ),
-    }
+    return masks | _drop_empty(SecurityOpt=options or None)
 
 
 def _build_limit_fields(limits: ResourceLimits) -> JsonObject:
@@ -351,19 +332,7 @@ def _build_limit_fields(limits: ResourceLimits) -> JsonObject:
         NanoCpus=None if cpus is None else cpus * _NANO_CPUS_PER_MILLI,
         Memory=limits.memory_bytes,
         PidsLimit=limits.pids,
-        MemorySwap=limits.memory_swap_bytes,
-        MemorySwappiness=limits.memory_swappiness,
-        CpuShares=limits.cpu_shares,
-        CpuPeriod=limits.cpu_period_us,
-        CpuQuota=limits.cpu_quota_us,
-        CpuRealtimePeriod=limits.cpu_rt_period_us,
-        CpuRealtimeRuntime=limits.cpu_rt_runtime_us,
-        CpusetCpus=limits.cpuset,
-        ShmSize=limits.shm_size_bytes,
-        OomKillDisable=limits.oom_kill_disable or None,
-        OomScoreAdj=limits.oom_score_adj,
         Ulimits=ulimits or None,
-        StorageOpt=dict(limits.storage_opt),
     )
 
 
