@@ -8,8 +8,6 @@ from typing import Final
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["check_etcd_can_join", "choose_bundled_etcd", "find_oldest_version", "to_minor_version"]
-
 # Earlier 3.5 releases may send a joining member a stale member list, which 3.6 runs with.
 SOUND_MEMBER_LIST_SINCE: Final = (3, 5, 26)
 
@@ -58,6 +56,11 @@ def choose_bundled_etcd(bundled: Sequence[str], path_version: str, cluster_versi
         return ""
     later = (name for name in bundled if tuple(map(int, name.split("."))) > cluster[:2])
     return next(later, bundled[-1])
+
+
+def has_sound_member_list(version: str) -> bool:
+    """Return whether a release and its tools keep the database's member list correct."""
+    return (_parse_version(version) or ()) >= SOUND_MEMBER_LIST_SINCE
 
 
 def find_oldest_version(versions: Iterable[str]) -> str:

@@ -7,7 +7,10 @@ runs with the first; 3.6 runs with the second, which earlier releases let go sta
   moved members keep their old address.
 - `etcdctl snapshot restore` of 3.4 keeps the members of the cluster that the snapshot came from.
 
-etcd 3.5.26 corrects its database when it starts, but Debian 13 has 3.5.16. So dray does it.
+So the releases that wrote a database decide whether it needs a repair, not the one that starts
+with it, and etcd's own repairs are partial. 3.5.26 drops former members, but rewrites a stale
+record only when that member restarts. 3.6 only marks promoted learners as voters. dray therefore
+compares the two lists before every start, and writes only if they differ.
 """
 
 from __future__ import annotations
@@ -21,8 +24,6 @@ from dray.errors import FailedPrecondition
 from dray.host.store.bolt import BoltDatabase, open_database
 from dray.scheduler.store.core.etcd_members import Member, Membership
 from dray.scheduler.store.etcd.raft_log import decode_member, read_logged_membership
-
-__all__ = ["database_file", "detach_from_cluster", "read_cluster_version", "repair_member_list"]
 
 _META_BUCKET: Final = b"meta"
 _MEMBERS_BUCKET: Final = b"members"
@@ -46,6 +47,16 @@ def read_cluster_version(database: Path) -> str:
     """
     with open_database(database) as opened:
         return opened.read_bucket(b"cluster").get(b"clusterVersion", b"").decode(errors="replace")
+
+
+def has_alarm_or_downgrade(database: Path) -> bool:
+    """Return whether a database file has cluster state that `etcdutl` would restore with it.
+
+    Raises:
+        FailedPrecondition: etcd is running, or the database is damaged.
+    """
+    with open_database(database) as opened:
+        return bool(opened.read_bucket(b"alarm")) or b"downgrade" in opened.read_bucket(b"cluster")
 
 
 def repair_member_list(data_directory: Path) -> list[str]:

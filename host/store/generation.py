@@ -1,7 +1,7 @@
 """Creates a cluster's next generation from an etcd database, using a temporary private etcd.
 
-This needs only the server. The tool that restores snapshots is packaged separately, and differs
-between etcd's releases.
+`etcdutl` detaches the database from its old cluster where it can. Otherwise dray edits the file, so
+that a recovery needs only the server: distributions package the tool separately.
 """
 
 from __future__ import annotations
@@ -22,11 +22,16 @@ import yaml
 from dray.addresses import parse_service_urls
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 from dray.host.layout import HostLayout
-from dray.host.store.database import database_file, detach_from_cluster
-from dray.host.store.settings import LOOPBACK, build_etcd_command, build_etcd_options
+from dray.host.store.database import (
+    database_file,
+    detach_from_cluster,
+    has_alarm_or_downgrade,
+    read_cluster_version,
+)
+from dray.host.store.program import find_etcdutl, read_recorded_etcd_minor
+from dray.host.store.settings import LOOPBACK, build_etcd_command, build_etcd_options, peer_url
 
-__all__ = ["create_etcd_from_database", "read_highest_generation"]
-
+RESTORE_TIMEOUT_S: Final = 600.0  # copies up to 2 GiB
 START_TIMEOUT_S: Final = 120.0
 STOP_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.1
@@ -71,14 +76,41 @@ def create_etcd_from_database(
         OSError: The disk is full or broken.
     """
     target = database_file(layout.etcd_data_directory)
-    for directory in (layout.etcd_data_directory, target.parent.parent, target.parent):
-        directory.mkdir(mode=0o700)
-    database.rename(target)
-    detach_from_cluster(layout.etcd_data_directory)
+    layout.etcd_data_directory.mkdir(mode=0o700)
+    etcdutl = find_etcdutl(read_recorded_etcd_minor(layout), read_cluster_version(database))
+    # A former member's alarm would stop the new cluster's writes.
+    if etcdutl and not has_alarm_or_downgrade(database):
+        _restore_with_etcdutl(etcdutl, database, layout, name, address)
+    else:
+        for directory in (target.parent.parent, target.parent):
+            directory.mkdir(mode=0o700)
+        database.rename(target)
+        detach_from_cluster(layout.etcd_data_directory)
     generation = _increment_generation(layout, name, address, above, is_new_instance)
     if not any(target.parent.glob("*.snap")):
         raise FailedPrecondition("etcd did not write a Raft snapshot of the restored data")
     return generation
+
+
+def _restore_with_etcdutl(
+    etcdutl: Path, database: Path, layout: HostLayout, name: str, address: str
+) -> None:
+    command = (
+        *(str(etcdutl), "snapshot", "restore", str(database)),
+        "--skip-hash-check",  # a member's database has no digest, and a backup is authenticated
+        f"--data-dir={layout.etcd_data_directory}",
+        f"--name={name}",
+        f"--initial-cluster={name}={peer_url(address)}",
+        f"--initial-advertise-peer-urls={peer_url(address)}",
+        f"--initial-cluster-token={_create_cluster_token()}",
+    )
+    subprocess.run(command, check=True, timeout=RESTORE_TIMEOUT_S)
+    database.unlink()
+
+
+def _create_cluster_token() -> str:
+    """Return a new token, so that members of the old cluster do not accept this one as a peer."""
+    return secrets.token_hex(8)
 
 
 def _increment_generation(
@@ -124,8 +156,7 @@ def _run_temporary_etcd(
         "listen-client-urls": client,
         "advertise-client-urls": client,
         "listen-peer-urls": peer,
-        # A new token, so that members of the old cluster do not accept this one as a peer.
-        "initial-cluster-token": secrets.token_hex(8),
+        "initial-cluster-token": _create_cluster_token(),
         # The log lacks the restored keys. After a Raft snapshot, members that join get the whole
         # database instead of the log.
         "snapshot-count": 1,

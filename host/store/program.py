@@ -11,21 +11,18 @@ import platform
 import re
 import shutil
 import subprocess
+from pathlib import Path
 from typing import Final
 
 from dray.bundle.running import list_bundled_etcd
 from dray.errors import FailedPrecondition
-from dray.host.core.etcd_versions import choose_bundled_etcd, to_minor_version
+from dray.host.core.etcd_versions import (
+    choose_bundled_etcd,
+    has_sound_member_list,
+    to_minor_version,
+)
 from dray.host.layout import HostLayout
 from dray.utils.atomic_files import write_file
-
-__all__ = [
-    "choose_etcd_minor",
-    "find_etcd_command",
-    "read_etcd_version",
-    "read_recorded_etcd_minor",
-    "record_etcd_minor",
-]
 
 VERSION_TIMEOUT_S: Final = 30.0
 # On these, etcd 3.4 starts only with ETCD_UNSUPPORTED_ARCH set to Go's name for them.
@@ -103,12 +100,36 @@ def find_etcd_command(minor: str) -> tuple[str, ...]:
 def read_etcd_version(minor: str) -> str:
     """Return the full version of `find_etcd_command(minor)`, such as "3.5.16"; empty if unknown."""
     try:
-        output = subprocess.check_output(
-            (*find_etcd_command(minor), "--version"),
-            stderr=subprocess.DEVNULL,
-            timeout=VERSION_TIMEOUT_S,
-        )
-    except (FailedPrecondition, OSError, subprocess.SubprocessError):
+        return _read_version((*find_etcd_command(minor), "--version"))
+    except FailedPrecondition:
         return ""
-    match = re.search(r"etcd Version: (\S+)", output.decode(errors="replace"))
+
+
+def find_etcdutl(minor: str, cluster_version: str) -> Path | None:
+    """Return the `etcdutl` that restores a database for `find_etcd_command(minor)`, if any.
+
+    It must be of the server's release, 3.5.26 or later. It keeps the database's cluster version,
+    so that must be the server's too.
+    """
+    server = list_bundled_etcd().get(minor)
+    program = shutil.which("etcdutl", path=server.parent if server else None)
+    if program is None:
+        return None
+    version = read_etcd_version(minor)
+    is_suitable = (
+        has_sound_member_list(version)
+        and to_minor_version(version) == to_minor_version(cluster_version)
+        and _read_version((program, "version")) == version
+    )
+    return Path(program) if is_suitable else None
+
+
+def _read_version(command: tuple[str, ...]) -> str:
+    try:
+        output = subprocess.check_output(
+            command, stderr=subprocess.DEVNULL, timeout=VERSION_TIMEOUT_S
+        )
+    except (OSError, subprocess.SubprocessError):
+        return ""
+    match = re.search(r"(?:etcd Version|etcdutl version): (\S+)", output.decode(errors="replace"))
     return match[1] if match else ""

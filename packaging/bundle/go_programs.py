@@ -1,4 +1,4 @@
-"""Compiles etcd and restic from the modules that `go/*/go.mod` and `go.sum` pin."""
+"""Compiles etcd, etcdutl and restic from the modules that `go/*/go.mod` and `go.sum` pin."""
 
 from __future__ import annotations
 
@@ -10,6 +10,11 @@ from typing import Final
 from bundle.tools import HERE, BuildError, build_once, copy_file, run
 
 MODULES: Final = HERE / "go"
+PROGRAM_BY_PACKAGE: Final = {
+    "go.etcd.io/etcd/server/v3": "etcd",
+    "go.etcd.io/etcd/etcdutl/v3": "etcdutl",
+    "github.com/restic/restic/cmd/restic": "restic",
+}
 # restic's own releases have this tag too: it leaves out 10 MB that restic does not use.
 FLAGS: Final = ("-mod=readonly", "-tags=disable_grpc_modules")
 BUILD_FLAGS: Final = ("-trimpath", "-buildvcs=false", "-ldflags=-s -w")
@@ -17,10 +22,10 @@ LICENCE_NAME: Final = re.compile(r"(LICEN[CS]E|COPYING|NOTICE|PATENTS)(?!.*\.go$
 
 
 def build_go_programs(architecture: str) -> list[Path]:
-    """Return one directory per program, laid out like a bundle, with the modules' licences."""
+    """Return one directory per module, laid out like a bundle, with the modules' licences."""
     if shutil.which("go") is None:
         raise BuildError("go is missing: install Go 1.26 or later")
-    return [_build_program(module, architecture) for module in sorted(MODULES.iterdir())]
+    return [_build_module(module, architecture) for module in sorted(MODULES.iterdir())]
 
 
 def list_etcd_versions() -> tuple[str, ...]:
@@ -31,20 +36,21 @@ def list_etcd_versions() -> tuple[str, ...]:
     )
 
 
-def _build_program(module: Path, architecture: str) -> Path:
+def _build_module(module: Path, architecture: str) -> Path:
     name, _, minor = module.name.partition("-")
-    path = f"{name}/{minor}/{name}" if minor else f"bin/{name}"
+    path = f"{name}/{minor}" if minor else "bin"
     pins = [(module / file).read_text() for file in ("go.mod", "go.sum")]
-    (package,) = re.findall(r"^tool (\S+)", pins[0], re.MULTILINE)
+    packages = [package for package in PROGRAM_BY_PACKAGE if f"{package}\n" in pins[0]]
     env = {"CGO_ENABLED": "0", "GOOS": "linux", "GOARCH": architecture, "GOWORK": "off"}
     env |= {"GOAMD64": "v1", "GOARM64": "v8.0"}
     compiler, root = run("go", "env", "GOVERSION", "GOROOT", cwd=module).splitlines()
 
     def build(directory: Path) -> None:
-        output = ("-o", directory / path)
-        run("go", "build", *FLAGS, *BUILD_FLAGS, *output, package, cwd=module, env=env)
+        for package in packages:
+            output = ("-o", directory / path / PROGRAM_BY_PACKAGE[package])
+            run("go", "build", *FLAGS, *BUILD_FLAGS, *output, package, cwd=module, env=env)
         template = "{{with .Module}}{{.Path}}@{{.Version}} {{.Dir}}{{end}}"
-        listed = run("go", "list", *FLAGS, "-deps", "-f", template, package, cwd=module, env=env)
+        listed = run("go", "list", *FLAGS, "-deps", "-f", template, *packages, cwd=module, env=env)
         for line in {*listed.splitlines(), f"{compiler} {root}"} - {""}:
             module_name, source = line.split(" ", 1)
             _copy_licences(Path(source), directory / "licenses/go" / module_name)

@@ -3,26 +3,32 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import shutil
 import subprocess
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import yaml
 
 from dray.addresses import parse_service_url
 from dray.errors import DrayError, ResourceExhausted
+from dray.host.store import generation
 from dray.host.store.backup import write_backup
 from dray.host.store.certificate import issue_etcd_certificate, read_etcd_ca
+from dray.host.store.database import repair_member_list
 from dray.host.store.members import add_etcd_learner, remove_member, update_member_peer_url
 from dray.host.store.restore import restore_backup
 from dray.host.store.settings import peer_url
+from dray.host.store.single_member import rebuild_as_single_member
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Put, Txn
 from tests.integration.store.machine import NOW_S, StoreMachine, machines
 from tests.integration.store.test_alone import asked, content, make_cluster
+from tests.integration.store.test_database import check_pages
 from tests.integration.store.test_members import join, members_of, write
 from tests.lab import releases, upstream
 from tests.lab.wait import wait_for
@@ -44,6 +50,12 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     for version, program in programs.items():
         (directories[version] / "etcd").symlink_to(program)
     return directories
+
+
+@pytest.fixture(scope="module", params=["etcd-3.5", "etcd-3.6"])
+def current_etcd(request: pytest.FixtureRequest) -> Path:
+    """Return a directory with the server and `etcdutl` of a release after 3.5.26."""
+    return upstream.build(request.param)
 
 
 def create_cluster(managers: Sequence[StoreMachine], directory: Path) -> None:
@@ -276,3 +288,63 @@ def test_space_is_reclaimed_on_all_members(
         addresses = [parse_service_url(manager.url).address for manager in managers]
         asyncio.run(fill_and_reclaim(partial(EtcdStore, addresses, managers[0].tls)))
         wait_until_writable(managers)
+
+
+def test_etcd_alone_does_not_repair_every_record(
+    tmp_path: Path, etcd: dict[str, Path], current_etcd: Path
+) -> None:
+    """This is why dray compares the member lists before it starts any release."""
+    with machines(tmp_path, 2) as (first, second):
+        create_cluster([first, second], etcd["3.5"])
+        for manager in (second, first):
+            stop_after_commit(manager)
+            manager.etcd_directory = current_etcd
+            manager.start(as_daemon=manager is second)
+            wait_until_writable([first, second])
+        stop_after_commit(first)
+        assert repair_member_list(first.layout.etcd_data_directory) == [second.name]
+        assert check_pages(first.layout.etcd_data_directory) == ""
+
+
+@pytest.mark.parametrize("source", ["backup", "member", "member with an alarm"])
+def test_current_releases_recover_with_etcdutl(
+    tmp_path: Path, current_etcd: Path, monkeypatch: pytest.MonkeyPatch, source: str
+) -> None:
+    """Their database is edited only to clear an alarm, and their member list never."""
+    has_alarm = source == "member with an alarm"
+    editor = mock.Mock(wraps=generation.detach_from_cluster)
+    monkeypatch.setattr(generation, "detach_from_cluster", editor)
+    with machines(tmp_path, 3) as (first, second, third):
+        first.layout.secrets_key_file.write_bytes(b"k" * 32)
+        with monkeypatch.context() as patch:
+            patch.setattr("dray.host.store.settings.BACKEND_QUOTA_BYTES", 1024**2)
+            create_cluster([first, second], current_etcd)
+        saved = asked(first, "get", "/first", "--write-out=fields").splitlines()
+        write_backup(tmp_path / "backup", PASSPHRASE, first.layout, NOW_S, urls=first.url)
+        while has_alarm and not asked(first, "alarm", "list"):
+            with contextlib.suppress(AssertionError):
+                asked(first, "put", "/large", "v" * 100_000)
+        stop_after_commit(first)
+        second.kill()
+        assert repair_member_list(first.layout.etcd_data_directory) == []
+
+        with monkeypatch.context() as patch:
+            patch.setenv("PATH", str(current_etcd))
+            member = {"layout": first.layout, "name": first.name, "address": first.address}
+            if source == "backup":
+                restore_backup(tmp_path / "backup", PASSPHRASE, **member, now_unix_s=NOW_S)
+            else:
+                assert rebuild_as_single_member(**member) == 2
+        assert editor.called == has_alarm
+        assert not list(first.layout.manager_directory.glob("*.db"))
+        first.configure()
+        restart([first], current_etcd)
+        third.etcd_directory = current_etcd
+        join(first, third)
+        wait_until_writable([first, third])
+        assert_all_vote([first, third])
+        assert read_kept_keys(third) == read_kept_keys(first)
+        restored = asked(third, "get", "/first", "--write-out=fields").splitlines()
+        assert restored[0] != saved[0], "the cluster has a new id"
+        assert restored[4:] == saved[4:]
+        assert "dray: c" not in first.log.read_text()  # "corrected …" or "cannot check …"

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 from functools import partial
 from pathlib import Path
 
@@ -14,7 +15,7 @@ import pytest
 
 from dray.errors import FailedPrecondition
 from dray.host.store.bolt import open_database
-from dray.host.store.database import database_file, repair_member_list
+from dray.host.store.database import database_file, detach_from_cluster, repair_member_list
 from dray.host.store.settings import peer_url
 from tests.integration.store.machine import StoreMachine, machines
 from tests.integration.store.test_alone import asked
@@ -35,6 +36,14 @@ def read_members(data_directory: Path) -> list[dict[str, object]]:
     for member in members:
         del member["id"]
     return sorted(members, key=lambda member: member.get("name", ""))
+
+
+def check_pages(data_directory: Path) -> str:
+    """Return what bbolt's checker finds wrong; `snapshot status` runs it before it hashes."""
+    etcdctl = releases.root_of("bookworm") / "usr/bin/etcdctl"  # that of 3.6 lacks the command
+    command = [etcdctl, "snapshot", "status", database_file(data_directory)]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    return f"exit status {done.returncode}: {done.stderr}" if done.returncode else ""
 
 
 def as_voter(machine: StoreMachine) -> dict[str, object]:
@@ -67,6 +76,10 @@ def test_a_promoted_member_is_recorded_as_a_voter(tmp_path: Path) -> None:
             repair_member_list(copy)
         assert read_members(copy) == stale
 
+        shutil.copytree(data / "member/wal", copy / "member/wal")
+        assert repair_member_list(copy)
+        assert check_pages(copy) == ""
+
         first.start(as_daemon=True)
         wait_for(partial(write, first, "/after"), "it accepts writes again")
         first.kill()
@@ -75,3 +88,26 @@ def test_a_promoted_member_is_recorded_as_a_voter(tmp_path: Path) -> None:
         repaired = database_file(data).read_bytes()
         assert repair_member_list(data) == []
         assert database_file(data).read_bytes() == repaired
+
+
+def test_edited_databases_pass_the_checker_of_bbolt(tmp_path: Path) -> None:
+    """Empty buckets and those of several pages pass; two buckets that share a page do not."""
+    with machines(tmp_path, 1) as (machine,):
+        found(machine)
+        asked(machine, "defrag")  # commits the database
+    data = machine.layout.etcd_data_directory
+    detach_from_cluster(data)
+    assert check_pages(data) == ""
+
+    values = {b"%x" % number: b"v" * number for number in range(300)}
+    with open_database(database_file(data)) as database:
+        database.replace_buckets({b"bucket-a": values, b"bucket-b": {}})
+    assert check_pages(data) == ""
+    assert read_bucket(data, b"bucket-a") == values
+
+    content = bytearray(database_file(data).read_bytes())
+    # The id of a bucket's root page follows its name.
+    first, second = (content.index(name) + len(name) for name in (b"bucket-a", b"bucket-b"))
+    content[second : second + 8] = content[first : first + 8]
+    database_file(data).write_bytes(content)
+    assert "multiple references" in check_pages(data)
