@@ -13,9 +13,9 @@ from dray.compose.parse.dotenv import (
     EnvFileError,
     EnvParseReport,
     parse_env,
+    parse_env_file,
     parse_raw_env,
 )
-from dray.compose.parse.encrypted_env import parse_env_file
 from dray.compose.parse.interpolate import VariableLookup, interpolate_tree
 from dray.compose.parse.redaction import Redactor
 from dray.compose.parse.sops import is_encrypted

@@ -13,8 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.compose import FileSystem, LoadRequest, SecretResolver
-from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError
-from dray.compose.parse.encrypted_env import parse_env_file
+from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError, parse_env_file
 from dray.errors import UsageError
 from dray.files import STANDARD_INPUT
 from dray.model import string_map

@@ -9,9 +9,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.changes.backups import merge_backups
 from dray.compose.changes.diff import diff_backups, diff_replication
-from dray.compose.checks.backups import find_source_problem, normalize_volume
+from dray.compose.checks.backups import find_source_problem, merge_backups, normalize_volume
 from dray.compose.checks.databases import find_database_mounts
 from dray.model import GLOBAL_KINDS, JOB_KINDS, BackupPolicy, MountKind, ProjectSpec
 from dray.views import ServiceChange, SpecChange

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE
+from dray.compose.schema.support import KEY_SUPPORT_TABLE
 from tests.manual import __main__ as manual
 
 

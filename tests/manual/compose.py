@@ -12,7 +12,7 @@ from typing import Any, Final
 from dray.compose.changes.diff import compose_path_of
 from dray.compose.changes.effects import ChangeRule as Effect
 from dray.compose.changes.effects import TaskImpact, find_change_rule
-from dray.compose.treatment.lookup import (
+from dray.compose.schema.support import (
     KEY_SUPPORT_TABLE,
     VALUE_SUPPORT_TABLE,
     KeySupport,

@@ -7,7 +7,7 @@ from typing import Any, Final
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE
+from dray.compose.schema.support import KEY_SUPPORT_TABLE
 from tests.compose_views import a_config, project_of
 
 _TEXT: Final = st.text("abcz09._-", min_size=1, max_size=8)

@@ -12,9 +12,7 @@ from dray.compose.canonical.contents import find_mounted_entries, read_configs_a
 from dray.compose.canonical.implied import fill_implied_values, normalise_project_name
 from dray.compose.canonical.shape import convert_to_canonical_types
 from dray.compose.canonical.short_syntax import seccomp_profile_path
-from dray.compose.checks.dependencies import drop_unmeetable_dependencies
-from dray.compose.checks.references import check_project_references
-from dray.compose.merge.expansion_limits import check_env_files_size, check_expanded_size
+from dray.compose.checks.references import check_project_references, drop_unmeetable_dependencies
 from dray.compose.merge.files import LoadContext, load_merged_tree
 from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX
 from dray.compose.parse.interpolate import InterpolationError, substitute_variables
@@ -26,9 +24,11 @@ from dray.compose.parse.tree import (
     MarkedList,
     ProblemCollector,
     SourceMark,
+    count_characters,
+    count_values,
     mark_at,
 )
-from dray.compose.session import LoadSession, MalformedEnvFallback
+from dray.compose.session import FILES_MAX, LoadSession, MalformedEnvFallback
 from dray.compose.types import (
     SERVICE_COMPLETED_CONDITION,
     FileSystem,
@@ -38,9 +38,11 @@ from dray.compose.types import (
     SecretResolver,
 )
 
-__all__ = ["CanonicalProject", "ReadResult", "read_project"]
-
 _FALLBACK_PROJECT_NAME: Final = "project"  # placeholder while the project's name is invalid
+
+# Of the env and label files of all services, each as often as a service names it.
+ENV_LINES_MAX: Final = 1_000_000
+ENV_TOTAL_BYTES_MAX: Final = 268_435_456
 
 
 @dataclass(frozen=True, slots=True)
@@ -389,3 +391,59 @@ def _read_seccomp_profiles(
                 if content is not None:
                     profiles[where] = content
     return profiles
+
+
+def check_expanded_size(
+    session: LoadSession, tree: MarkedDict, environment: Mapping[str, str]
+) -> None:
+    """Charge the size budget for inherited variables and for the services that `pre_start` adds.
+
+    Raises:
+        LoadAborted: They make the project too large.
+    """
+    for name, service in (tree.get("services") or {}).items():
+        path, mark = ("services", name), service.mark
+        for values in (service.get("environment"), (service.get("build") or {}).get("args")):
+            named = (
+                key
+                for key in values or ()
+                if not isinstance(values, MarkedDict) or values[key] is None
+            )
+            length = sum(len(environment.get(key, "")) for key in named if "=" not in key)
+            session.charge_size_budget(0, mark, path, length)
+        if steps := service.get("pre_start"):
+            values, length = (
+                count_values(service) - count_values(steps),
+                count_characters(service) - count_characters(steps),
+            )
+            session.charge_size_budget(
+                len(steps) * values, mark, (*path, "pre_start"), len(steps) * length
+            )
+
+
+def check_env_files_size(session: LoadSession, config: MarkedDict) -> None:
+    """Count the env and label files of all services, without parsing them.
+
+    Raises:
+        LoadAborted: They make the project too large.
+    """
+    sizes: dict[str, tuple[int, int]] = {}
+    lines = size_bytes = 0
+    for name, service in config["services"].items():
+        paths = [file["path"] for file in service.get("env_file") or ()]
+        copies = 1 + len(service.get("pre_start") or ())
+        for path in (*paths, *(service.get("label_file") or ())):
+            if path not in sizes:
+                if len(sizes) >= FILES_MAX:
+                    return  # reading them is refused
+                sizes[path] = session.count_lines_and_bytes(path, ENV_FILE_BYTES_MAX)
+            lines += copies * sizes[path][0]
+            size_bytes += copies * sizes[path][1]
+        if lines > ENV_LINES_MAX or size_bytes > ENV_TOTAL_BYTES_MAX:
+            message = (
+                f"the env and label files of all services have more than {ENV_LINES_MAX:,} lines "
+                f"or {ENV_TOTAL_BYTES_MAX:,} bytes"
+            )
+            hint = "split the project, or give each service only the variables that it needs"
+            session.problems.add(service.mark, ("services", name), message, hint)
+            raise LoadAborted

@@ -6,15 +6,12 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX
-from dray.compose.parse.encrypted_env import require_resolver
+from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, require_resolver
 from dray.compose.parse.sops import is_encrypted
 from dray.compose.parse.tree import KeyPath, MarkedDict, mark_at
 from dray.compose.session import LoadSession
 from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX, SecretScope
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
-
-__all__ = ["find_mounted_entries", "get_option", "read_configs_and_secrets"]
 
 _KEEP_ENCRYPTED_HINT: Final = "if the container decrypts it, add `x-dray: {decrypt: false}`"
 _SINGLE_LINE_PATTERN: Final = re.compile(rb"([^\r\n]*+)\r?\n")

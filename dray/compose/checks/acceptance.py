@@ -13,19 +13,21 @@ import math
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator
-from itertools import chain
+from itertools import chain, pairwise
 from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
 from dray.addresses import static_address_problem
-from dray.compose.checks.canary import canary_problems
-from dray.compose.checks.engine import engine_problems
-from dray.compose.checks.listeners import PortListeners
+from dray.compose.checks.engine import engine_problems, stop_first_reason
+from dray.compose.checks.exposure import (
+    PortListeners,
+    find_route_conflicts,
+    find_sharing_problems,
+    route_problem,
+)
 from dray.compose.checks.placeholders import find_placeholder_errors
-from dray.compose.checks.routes import find_route_conflicts, route_problem
-from dray.compose.checks.sharing import find_sharing_problems
 from dray.compose.project.extensions.xdray import X_DRAY_KEY, suggest_alternative
-from dray.compose.treatment.lookup import find_unapplied_keys
+from dray.compose.schema.support import find_unapplied_keys
 from dray.model import (
     GLOBAL_KINDS,
     AffinityTarget,
@@ -43,13 +45,14 @@ from dray.model import (
 from dray.names import dns_label
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
 
-__all__ = ["ValidationProblem", "find_contradictions", "find_unsupported"]
-
 Config: TypeAlias = dict[str, object]
 
 _VOLUME_NAME_PATTERN: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 _HTTP_URL_PATTERN: Final = re.compile(r"https?://[^\s/@?#]+(/[^\s?#]*)?")
 _SUBNET_HINT: Final = "write `ipam: {{config: [{{subnet: 10.5.0.0/24}}]}}` under networks.{0}"
+
+STEPS_MAX: Final = 20
+PAUSE_MAX_S: Final = 2_592_000.0  # 30 days
 
 
 class ValidationProblem(NamedTuple):
@@ -459,3 +462,26 @@ def _check_affinities(service: ServiceSpec, names: dict[str, None]) -> Iterator[
                 suggest_alternative(affinity.key, names),
                 is_invalid=True,
             )
+
+
+def canary_problems(service: ServiceSpec) -> Iterator[tuple[tuple[str, ...], str, str]]:
+    """Yield the key, message and hint of each problem with a service's canary settings."""
+    canary = service.dray.canary
+    if canary is None:
+        return
+    key = "blue_green" if canary.is_blue_green else "canary"
+    if service.mode.kind is not ServiceModeKind.REPLICATED or service.dray.schedule:
+        yield (key,), "only replicated services can be updated this way", "remove it"
+    elif service.dray.singleton:
+        yield (key,), "a singleton never runs two revisions at once", "remove one of them"
+    elif reason := stop_first_reason(service):
+        yield (key,), f"two revisions cannot run side by side: {reason}", "remove one of them"
+    if len(canary.steps) > STEPS_MAX:
+        yield (key, "steps"), f"has {len(canary.steps)} entries; the limit is {STEPS_MAX}", ""
+    elif any(step >= next_step for step, next_step in pairwise((0, *canary.steps, 101))):
+        message = f"{[*canary.steps]} are not increasing numbers from 1 to 100"
+        yield (key, "steps"), message, "write [5, 25, 50]"
+    if not 1 <= canary.pause_s <= PAUSE_MAX_S:
+        yield (key, "pause"), "must be between 1s and 30 days", "write 5m"
+    if not 0 <= canary.error_percent <= 100:
+        yield (key, "error_percent"), "must be between 0 and 100", "write 1"

@@ -1,4 +1,4 @@
-"""Validates backup policies, for the loader and for the API.
+"""Validates backup policies, and merges those of an apply with the stored ones.
 
 An apply may carry only some of a project's services, so the rules that depend on services are
 separate: the scheduler checks them against the services that the project has afterwards.
@@ -9,8 +9,10 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
+from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.compose.project.extensions.xdray import suggest_alternative
 from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX
 from dray.model import (
@@ -24,14 +26,6 @@ from dray.model import (
     is_everywhere,
 )
 from dray.templates.swarm import ValueScope, value_scope
-
-__all__ = [
-    "BackupProblem",
-    "find_policy_problems",
-    "find_service_problems",
-    "find_source_problem",
-    "normalize_volume",
-]
 
 _TARGET_PATTERN: Final = re.compile(r"[a-z0-9][a-z0-9_-]{0,62}")
 _PAUSE_MIN_S: Final = 0.1
@@ -176,3 +170,48 @@ def _check_named_service(
     elif service.mode.kind in JOB_KINDS and (policy.hooks or policy.verify):
         message = f"names the job {service.name}, which has no running container between its runs"
         yield BackupProblem(policy, "service", message, "name a long-running service")
+
+
+def merge_backups(
+    stored: Sequence[BackupPolicy],
+    request: ProjectSpec,
+    kept_services: Sequence[ServiceSpec],
+    volume_keys: Collection[str],
+    *,
+    is_partial: bool = False,
+) -> tuple[BackupPolicy, ...]:
+    """Return the policies after an apply, sorted by volume and with schedules in normal form.
+
+    A whole apply removes a named volume's policy by declaring the volume without one. It removes a
+    bind mount's only if it has every service that mounts the path: the policy may be written in one
+    of an inactive profile.
+
+    Args:
+        stored: The policies before.
+        request: What is applied.
+        kept_services: The services that stay although the request does not have them.
+        volume_keys: The project's volumes afterwards.
+        is_partial: The request removes no policy by omission.
+    """
+    declared = {volume.key for volume in request.volumes}
+
+    def is_retained(policy: BackupPolicy) -> bool:
+        if policy.is_bind:
+            return is_partial or any(map(policy.is_mounted_by, kept_services))
+        return is_partial or policy.volume not in declared
+
+    def has_source(policy: BackupPolicy) -> bool:
+        if policy.is_bind:
+            return any(map(policy.is_mounted_by, (*request.services, *kept_services)))
+        return policy.volume in volume_keys
+
+    policies = {
+        normalize_volume(policy.volume): replace(
+            policy,
+            schedule=expand_shorthand(policy.schedule),
+            verify=expand_shorthand(policy.verify),
+        )
+        for policy in (*filter(is_retained, stored), *request.backups)
+        if has_source(policy)
+    }
+    return tuple(sorted(policies.values(), key=lambda policy: policy.volume))

@@ -24,17 +24,6 @@ from dray.model import (
 from dray.templates.swarm import REPLICA_VOLUME_SUFFIX, has_placeholders
 from dray.units import format_duration
 
-__all__ = [
-    "DEFAULT_INTERVAL_S",
-    "EVERY_WITHOUT_COPIES",
-    "FailoverGroup",
-    "ReplicationProblem",
-    "find_failover_groups",
-    "find_replication_obstacle",
-    "find_service_problems",
-    "find_value_problems",
-]
-
 DEFAULT_INTERVAL_S: Final = VolumeSpec("", "").replication_interval_s
 EVERY_WITHOUT_COPIES: Final = ("needs `copies` above 1", "add `copies: 2`, or remove `every`")
 _INTERVAL_MIN_S: Final = 5.0
@@ -151,7 +140,7 @@ def find_replication_obstacle(volume: VolumeSpec) -> tuple[str, str] | None:
 # ---- groups --------------------------------------------------------------------------------------
 
 
-def find_service_problems(
+def find_replication_problems(
     volumes: Sequence[VolumeSpec],
     services: Sequence[ServiceSpec],
     may_be_copied: Callable[[str], bool] = lambda _: False,

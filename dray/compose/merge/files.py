@@ -2,6 +2,9 @@
 
 Later files override earlier ones. Each file is interpolated first, then its `include` and `extends`
 are resolved, then the result is validated and its short syntax expanded.
+
+`jobs:`, a draft section of the specification, becomes services. A job accepts every key of a
+service. Its schedule trigger becomes `x-dray.schedule`; without a trigger it runs only on request.
 """
 
 from __future__ import annotations
@@ -14,7 +17,6 @@ from typing import Final
 from dray.compose.canonical.long_syntax import expand_short_syntax, fill_defaults
 from dray.compose.checks.references import check_individual_entries
 from dray.compose.merge.extends import ServiceFile, resolve_extends
-from dray.compose.merge.jobs import mark_unscheduled_jobs_manual, move_jobs_to_services
 from dray.compose.merge.overlay import (
     deduplicate_lists,
     merge_section_entry,
@@ -33,11 +35,12 @@ from dray.compose.parse.tree import (
 from dray.compose.parse.yaml_text import Document
 from dray.compose.schema.structure import check_section, check_structure, describe_value
 from dray.compose.session import LoadSession
-
-__all__ = ["LoadContext", "load_merged_tree"]
+from dray.model import ONLY_BY_HAND
 
 INCLUDE_DEPTH_MAX: Final = 20  # files that include one another in a row
 _INCLUDED_SECTIONS: Final = ("services", "volumes", "networks", "secrets", "configs", "models")
+
+_X_DRAY_KEY = "x-dray"
 
 
 @dataclass(frozen=True, slots=True)
@@ -259,3 +262,68 @@ def _fill_values_from_environment(
                     0, entry.mark, (section, name), len(environment[variable])
                 )
                 session.contents_from_variables[section, name] = environment[variable].encode()
+
+
+def move_jobs_to_services(session: LoadSession, document: Document) -> None:
+    """Move the jobs of a document to its services."""
+    root, problems = document.root, session.problems
+    if "jobs" not in root:
+        return
+    if not check_section(root, "jobs", problems):
+        problems.prune_rejected(root)
+    jobs, services = root.get("jobs"), root.get("services")
+    if services is None:
+        services = MarkedDict(root.get_mark("jobs"))
+        root.put("services", services, root.get_mark("jobs"), root.key_mark("jobs"))
+    for name in (
+        list(jobs) if isinstance(jobs, MarkedDict) and isinstance(services, MarkedDict) else ()
+    ):
+        if name in services:
+            message = "is also the name of a service"
+            problems.add(jobs.key_mark(name), ("jobs", name), message, "rename one of them")
+            continue
+        services.copy_entry(name, jobs)
+        session.job_names.add(name)
+        _convert_triggers_to_schedule(session, services[name], name)
+    root.drop("jobs")
+    document.reset_paths += [
+        ("services", *path[1:]) for path in document.reset_paths if path[:1] == ("jobs",)
+    ]
+
+
+def _convert_triggers_to_schedule(session: LoadSession, job: MarkedDict, name: str) -> None:
+    triggers = job.get("triggers")
+    if isinstance(triggers, MarkedDict):
+        if triggers.get("manual") in (False, "false"):
+            message = "is not supported: any user who can deploy the project can run it"
+            path = ("jobs", name, "triggers", "manual")
+            session.problems.add(triggers.get_mark("manual"), path, message, "remove it")
+        if triggers.get("schedule"):
+            extensions = job.get(_X_DRAY_KEY)
+            if extensions is None:
+                extensions = MarkedDict(job.get_mark("triggers"))
+                job.put(_X_DRAY_KEY, extensions, job.get_mark("triggers"), job.key_mark("triggers"))
+            if isinstance(extensions, MarkedDict) and "schedule" in extensions:
+                path, mark = ("jobs", name, "triggers", "schedule"), triggers.get_mark("schedule")
+                message = "conflicts with x-dray.schedule, which also sets the time"
+                session.problems.add(mark, path, message, "remove one of them")
+            elif isinstance(extensions, MarkedDict):
+                extensions.copy_entry("schedule", triggers)
+    job.drop("triggers")
+
+
+def mark_unscheduled_jobs_manual(session: LoadSession, tree: MarkedDict) -> None:
+    """Mark the jobs that have no trigger in any file as manual."""
+    services = tree.get("services")
+    if not isinstance(services, MarkedDict):
+        return
+    for name in session.job_names:
+        job = services.get(name)
+        if not isinstance(job, MarkedDict):
+            continue
+        extensions = job.get(_X_DRAY_KEY)
+        if extensions is None:
+            extensions = MarkedDict(job.mark)
+            job.put(_X_DRAY_KEY, extensions, job.mark)
+        if isinstance(extensions, MarkedDict) and "schedule" not in extensions:
+            extensions.put("schedule", ONLY_BY_HAND, job.mark)

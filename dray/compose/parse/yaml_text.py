@@ -11,27 +11,19 @@ from typing import Any, Final
 
 import yaml
 
-from dray.compose.parse.decoding import LINE_END_PATTERN, DecodingError, decode_text
 from dray.compose.parse.scalars import parse_plain_scalar, parse_tagged_scalar
 from dray.compose.parse.tree import (
+    LINE_END_PATTERN,
+    DecodingError,
     KeyPath,
     LoadAborted,
     MarkedDict,
     MarkedList,
     ProblemCollector,
     SourceMark,
+    decode_text,
     deep_copy,
 )
-
-__all__ = [
-    "NESTING_DEPTH_MAX",
-    "PROJECT_VALUES_MAX",
-    "TOO_LARGE_HINT",
-    "TOO_LARGE_MESSAGE",
-    "Document",
-    "SizeBudget",
-    "read_documents",
-]
 
 # Values of all files of a project, with aliases and `extends` written out: 2,000 services of 100
 # values each, which load in about ten seconds.

@@ -9,11 +9,9 @@ from typing import Final
 
 from dray.compose.checks.engine import engine_problems, stop_first_reason
 from dray.compose.project.containers.container import default_image_name
-from dray.compose.project.containers.placeholders import flag_templated_services
 from dray.compose.project.contradictions import report_contradictions
 from dray.compose.project.extensions import xdray
-from dray.compose.project.extensions.backups import with_backups
-from dray.compose.project.extensions.replication import report_replication_problems
+from dray.compose.project.extensions.volumes import report_replication_problems, with_backups
 from dray.compose.project.files import (
     convert_config,
     convert_secret,
@@ -22,27 +20,27 @@ from dray.compose.project.files import (
 )
 from dray.compose.project.networks import convert_network
 from dray.compose.project.reader import CanonicalView, ConfigCursor, ConversionState, Path
-from dray.compose.project.result import ConversionResult
 from dray.compose.project.rewrites.container_references import rewrite_references
-from dray.compose.project.rewrites.job_volumes import name_volumes_after_jobs
+from dray.compose.project.rewrites.placeholders import (
+    flag_templated_services,
+    name_volumes_after_jobs,
+    with_per_replica_volumes,
+)
 from dray.compose.project.rewrites.pre_start import with_pre_start_jobs
-from dray.compose.project.rewrites.replica_volumes import with_per_replica_volumes
 from dray.compose.project.service import convert_service, find_awaited_jobs
-from dray.compose.treatment.lookup import (
+from dray.compose.schema.support import (
+    ENCRYPTED_OPTION,
     SupportStatus,
     UnappliedKey,
     find_key_support,
     find_unapplied_keys,
     unknown_key_at,
 )
-from dray.compose.treatment.network_security import ENCRYPTED_OPTION
 from dray.compose.types import Build, Position, Problem
 from dray.errors import DrayError
 from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
 from dray.names import check_project_name, dns_label
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
-
-__all__ = ["FINDINGS_MAX", "to_project"]
 
 FINDINGS_MAX: Final = 1000  # findings of one kind that are listed
 _FALLBACK_PROJECT_NAME: Final = "project"
@@ -369,3 +367,27 @@ def _convert_build(service: ConfigCursor, project: str) -> Build | None:
     image = service.child("image").as_str() or default_image_name(project, name)
     options = cursor.value if isinstance(cursor.value, dict) else {"context": cursor.as_str()}
     return Build(name, image, options)
+
+
+@dataclass(frozen=True, slots=True)
+class ConversionResult:
+    """A project spec, with the errors and the unsupported or ignored keys of its conversion.
+
+    Attributes:
+        project: The desired state. Complete only when there are no `load_errors`.
+        builds: What the client builds first, sorted by service.
+        unsupported_keys: Unsupported keys and values, which make `dray up` refuse. With
+            `allow_ignored` they are in `ignored_keys` instead.
+        deploy_errors: Valid Compose that can be neither applied nor ignored, such as two services
+            on one port, or a constraint that no node can meet. `dray up` always refuses.
+        ignored_keys: What has no effect here, with the reason.
+        load_errors: Mistakes below `x-dray`, whose meaning is dray's to define: the file is
+            rejected.
+    """
+
+    project: ProjectSpec
+    builds: tuple[Build, ...] = ()
+    unsupported_keys: tuple[Problem, ...] = ()
+    deploy_errors: tuple[Problem, ...] = ()
+    ignored_keys: tuple[Problem, ...] = ()
+    load_errors: tuple[Problem, ...] = ()

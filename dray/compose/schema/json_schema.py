@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 from dray.compose.project.extensions.xdray import X_DRAY_KEY
 from dray.compose.project.reader import Path
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE
+from dray.compose.schema.support import KeySupport, SupportStatus, find_key_support
 from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
@@ -24,9 +25,6 @@ from dray.compose.schema.xdray_keys import (
     KeySpec,
     XDrayValueKind,
 )
-from dray.compose.treatment.lookup import KeySupport, SupportStatus, find_key_support
-
-__all__ = ["JSON_SCHEMA_DIALECT", "Schema", "compose_schema", "describe_support"]
 
 Json: TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
 Schema: TypeAlias = "dict[str, Json]"

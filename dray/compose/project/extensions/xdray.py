@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.compose.project.extensions.autoscale import convert_autoscale
-from dray.compose.project.extensions.canary import convert_canary
 from dray.compose.project.extensions.schedule import schedule_from_x_dray
 from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import (
@@ -30,6 +29,7 @@ from dray.model import (
     GPU_MILLIS_WHOLE,
     Affinity,
     AffinityTarget,
+    Canary,
     GpuRequest,
     NetworkMode,
     PackingPolicy,
@@ -46,19 +46,6 @@ from dray.model import (
 from dray.model.extensions import FAILOVER_DELAY_MAX_S
 from dray.units import parse_bytes, parse_duration
 
-__all__ = [
-    "X_DRAY_KEY",
-    "ProjectExtensions",
-    "add_disk_and_gpu_reservations",
-    "convert_project_extensions",
-    "convert_service_extensions",
-    "convert_shared_with",
-    "suggest_alternative",
-    "validate_keys",
-    "wants_engine_socket",
-    "wants_metrics",
-]
-
 _NUMBER_PATTERN: Final = re.compile(r"-?[0-9]{1,9}(\.[0-9]{1,9})?", re.ASCII)
 _PACKING_POLICIES: Final = {"binpack": PackingPolicy.BINPACK, "spread": PackingPolicy.SPREAD}
 _TAINT_EFFECTS: Final = {
@@ -73,6 +60,8 @@ _AFFINITY_TARGETS: Final = {
     "service_label": AffinityTarget.SERVICE_LABEL,
     "node_label": AffinityTarget.NODE_LABEL,
 }
+
+_DEFAULT_STEP_PERCENTS: Final = (5, 25, 50)
 
 
 @dataclass(frozen=True, slots=True)
@@ -447,3 +436,25 @@ def _check_consistency(
         cursor.child("preempt").report_load_error(
             "needs a priority, to preempt tasks with a lower one", "add priority:"
         )
+
+
+def convert_canary(x_dray: ConfigCursor) -> Canary | None:
+    """Convert the canary settings, which are already validated; None if they are absent."""
+    settings, is_blue_green = x_dray.child("canary"), x_dray.child("blue_green")
+    if is_blue_green.as_bool():
+        if settings.is_set:
+            is_blue_green.report_load_error("cannot be combined with canary", "keep one of them")
+        return Canary()
+    if not settings.is_set:
+        return None
+    default = Canary(_DEFAULT_STEP_PERCENTS)
+    steps = tuple(item.as_int() for item in settings.child("steps").items())
+    if settings.child("steps").is_set and not steps:
+        settings.child("steps").report_load_error(
+            "is empty", "write [5, 25, 50], or blue_green: true instead"
+        )
+    return Canary(
+        steps or default.steps,
+        settings.child("pause").as_duration_s(default.pause_s),
+        settings.child("error_percent").as_float(default.error_percent),
+    )

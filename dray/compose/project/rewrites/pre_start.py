@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.project.containers.health import convert_environment
+from dray.compose.project.containers.container import convert_environment
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
     GLOBAL_KINDS,
@@ -32,8 +32,6 @@ from dray.model import (
     TaskTemplate,
 )
 from dray.names import pre_start_name
-
-__all__ = ["with_pre_start_jobs"]
 
 _PRE_START_KEY: Final = "pre_start"
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from dray.compose.checks.replication import (
     ReplicationProblem,
     find_replication_obstacle,
-    find_service_problems,
+    find_replication_problems,
     find_value_problems,
 )
 from dray.errors import InvalidRequest
@@ -49,11 +49,11 @@ def check_replication_conflicts(
         InvalidRequest: With the path of the field in `context["field"]`.
     """
     stored = [service.spec for service in before.values()]
-    old = set(find_service_problems(record.spec.volumes if record else (), stored))
+    old = set(find_replication_problems(record.spec.volumes if record else (), stored))
     applied = {("services", service.name) for service in requested}
     _refuse(
         problem
-        for problem in find_service_problems(volumes, (*requested, *kept))
+        for problem in find_replication_problems(volumes, (*requested, *kept))
         if problem not in old or problem.path[:2] in applied
     )
 

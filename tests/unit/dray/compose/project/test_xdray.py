@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dray.compose.project.extensions.schedule import schedule_problem
+from dray.compose.schema.support import KEY_SUPPORT_TABLE
 from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS
-from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE
 from dray.model import (
     Affinity,
     AffinityTarget,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.compose.treatment.lookup import KEY_SUPPORT_TABLE, SupportStatus
+from dray.compose.schema.support import KEY_SUPPORT_TABLE, SupportStatus
 from tests.unit.dray.compose.treatment import test_effects as runtime
 from tests.unit.dray.compose.treatment import test_effects_daemons as daemons
 from tests.unit.dray.compose.treatment import test_effects_loader as loader

@@ -9,7 +9,7 @@ import pytest
 
 from dray.compose.project.reader import Path
 from dray.compose.schema.keys import key_paths
-from dray.compose.treatment.lookup import (
+from dray.compose.schema.support import (
     KEY_SUPPORT_TABLE,
     VALUE_SUPPORT_TABLE,
     SupportStatus,

@@ -1,16 +1,15 @@
-"""Validates ingress routes, and detects two services that claim the same host and path."""
+"""Validates what a project exposes: ingress routes, ports on hosts, and `shared_with`."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+from itertools import chain
+from typing import Final, Generic, NamedTuple, TypeVar
 from urllib.parse import unquote
 
-from dray.compose.checks.sharing import find_pattern_problem
-from dray.model import IngressRoute, IngressScheme, ServiceSpec
-
-__all__ = ["RouteConflict", "find_route_conflicts", "route_problem"]
+from dray.compose.schema.xdray_keys import LIST_LENGTH_MAX, RESOURCE_SECTIONS, X_DRAY_KEY
+from dray.model import IngressRoute, IngressScheme, ProjectSpec, ServiceSpec
 
 _PORT_MAX: Final = 65_535
 _HOST_LENGTH_MAX: Final = 253  # RFC 1035
@@ -25,6 +24,10 @@ _BCRYPT_HASH_PATTERN: Final = re.compile(r"\$2[aby]\$(0[4-9]|1[0-4])\$[./A-Za-z0
 _HEADER_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9-]{1,64}")
 _HEADER_VALUE_PATTERN: Final = re.compile(r"[ -z|~]{0,4096}")  # ASCII without braces
 _TIMEOUT_S_MAX: Final = 86_400.0
+
+_T = TypeVar("_T", bound=Hashable)
+
+_PROJECT_PATTERN: Final = re.compile(r"[a-z0-9_*?-]{1,63}")
 
 
 class RouteConflict(NamedTuple):
@@ -103,3 +106,43 @@ def _route_option_problem(route: IngressRoute) -> tuple[str, str] | None:
     if not (route.body_bytes_max >= 0 and 0 <= route.timeout_s <= _TIMEOUT_S_MAX):
         return "body_max or timeout is out of range", f"the maximum timeout is {_TIMEOUT_S_MAX:g} s"
     return None
+
+
+class PortListeners(Generic[_T]):
+    """The listeners of one port, by address. A wildcard address conflicts with all others."""
+
+    def __init__(self) -> None:
+        """Start empty."""
+        self._by_address: dict[str, dict[_T, None]] = {}
+
+    def add(self, address: str, listener: _T) -> None:
+        """Add a listener; an empty address is the wildcard."""
+        self._by_address.setdefault(address, {})[listener] = None
+
+    def find_conflicts(self, address: str) -> Iterator[_T]:
+        """Yield the listeners that conflict with an address."""
+        if not address:
+            return chain.from_iterable(self._by_address.values())
+        return chain(self._by_address.get("", ()), self._by_address.get(address, ()))
+
+
+def find_pattern_problem(patterns: Sequence[str]) -> tuple[str, str] | None:
+    """Return the message and hint for an invalid list of project patterns, or None."""
+    if len(patterns) > LIST_LENGTH_MAX:
+        message = f"is shared with {len(patterns)} projects; the limit is {LIST_LENGTH_MAX}"
+        return message, "use a pattern such as shop-*"
+    for pattern in patterns:
+        if _PROJECT_PATTERN.fullmatch(pattern) is None:
+            return f"{pattern[:100]!r} is not a project name or pattern", "write shop or shop-*"
+    return None
+
+
+def find_sharing_problems(project: ProjectSpec) -> Iterator[tuple[tuple[str, ...], str, str]]:
+    """Yield the path, message and hint of each resource with an invalid `shared_with`."""
+    for section in RESOURCE_SECTIONS:
+        for entry in getattr(project, section):
+            path = (section, entry.key, X_DRAY_KEY, "shared_with")
+            if entry.external and entry.shared_with:
+                yield path, "cannot be combined with external", "set it in the owner's file"
+            elif problem := find_pattern_problem(entry.shared_with):
+                yield path, *problem

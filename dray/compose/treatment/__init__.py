@@ -1,1 +1,0 @@
-"""The support status of each Compose key: supported, ignored or rejected."""
