@@ -47,11 +47,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.host.store.backup import (
         backup_file_name,
         prune_backups,
+        read_key_file,
         remove_partial_backups,
         write_backup,
     )
     from dray.host.store.encryption import BackupSecret
-    from dray.host.store.key_file import read_key_file
 
     now_s = context.unix_s()
     path = Path(args.file)

@@ -122,8 +122,8 @@ def _check_source(args: argparse.Namespace) -> None:
 
 def _read_secret(args: argparse.Namespace, path: Path, own_key_file: Path) -> BackupSecret:
 
+    from dray.host.store.backup import read_key_file
     from dray.host.store.encryption import is_encrypted_with_key
-    from dray.host.store.key_file import read_key_file
 
     with path.open("rb") as file:
         has_key = is_encrypted_with_key(file, str(path))

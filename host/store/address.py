@@ -7,11 +7,10 @@ failure.
 from __future__ import annotations
 
 import asyncio
-import http.client
 import json
 import ssl
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final
 
 from dray.addresses import HostPort, parse_service_url
 from dray.cluster.ports import PEER_PORT, STORE_PORT
@@ -19,6 +18,7 @@ from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, NotFoun
 from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
 from dray.host.store.certificate import issue_etcd_certificate, read_etcd_ca
+from dray.host.store.generation import rebuild_as_single_member
 from dray.host.store.joining import check_etcd_version, join_etcd
 from dray.host.store.members import (
     move_etcd_data_aside,
@@ -31,19 +31,15 @@ from dray.host.store.settings import (
     read_member_name_and_address,
     render_etcd_settings,
 )
-from dray.host.store.single_member import rebuild_as_single_member
 from dray.machine.superseded import read_stale_etcd_marker
-
-if TYPE_CHECKING:
-    from dray.scheduler.store.etcd.members import EtcdMembershipClient
-
-__all__ = ["readdress_etcd"]
-
-_T = TypeVar("_T")
+from dray.utils.http_client import HttpError, connect, send_request
+from dray.utils.polling import poll
 
 QUORUM_TIMEOUT_S: Final = 10.0  # an election takes 1 to 2 s
 POLL_INTERVAL_S: Final = 0.2
 CONNECT_TIMEOUT_S: Final = 2.0
+MEMBERS_TIMEOUT_S: Final = 6.0
+MEMBERS_BYTES_MAX: Final = 1024**2
 
 
 async def readdress_etcd(
@@ -162,7 +158,7 @@ class _AddressChange:
 
         async def is_responding() -> bool:
             peer_urls_by_name.update(
-                await asyncio.to_thread(_fetch_peer_urls_by_member, self._layout, self._new_address)
+                await _fetch_peer_urls_by_member(self._layout, self._new_address)
             )
             return len(peer_urls_by_name) > 1 or await self._has_quorum([LOOPBACK])
 
@@ -173,27 +169,16 @@ class _AddressChange:
         """Wait until the local etcd has quorum; return False on timeout."""
 
         async def is_responding() -> bool:
-            await asyncio.to_thread(_fetch_peer_urls_by_member, self._layout, self._new_address)
+            await _fetch_peer_urls_by_member(self._layout, self._new_address)
             return True
 
         await self._steps.wait_for_daemon("etcd", is_responding, report_ready=False)
-        started_s = self._steps.clock.monotonic_s()
-        while self._steps.clock.monotonic_s() - started_s < QUORUM_TIMEOUT_S:
+        async for _ in poll(self._steps.clock, POLL_INTERVAL_S, QUORUM_TIMEOUT_S):
             if await self._has_quorum([LOOPBACK]):
                 return True
-            await self._steps.clock.sleep(POLL_INTERVAL_S)
         return False
 
     async def _has_quorum(self, addresses: Sequence[str]) -> bool:
-        try:
-            await self._call_members_api(addresses, lambda members: members.list())
-        except (Unavailable, DeadlineExceeded):
-            return False
-        return True
-
-    async def _call_members_api(
-        self, addresses: Sequence[str], call: Callable[[EtcdMembershipClient], Awaitable[_T]]
-    ) -> _T:
         from dray.scheduler.store.etcd.calls import EtcdTimeouts
         from dray.scheduler.store.etcd.members import EtcdMembershipClient
 
@@ -202,12 +187,15 @@ class _AddressChange:
         hosts = [HostPort(address, STORE_PORT) for address in addresses]
         members = EtcdMembershipClient(hosts, tls, limits=limits)
         try:
-            return await call(members)
+            await members.list()
+        except (Unavailable, DeadlineExceeded):
+            return False
         finally:
             await members.close()
+        return True
 
 
-def _fetch_peer_urls_by_member(layout: HostLayout, address: str) -> dict[str, Sequence[str]]:
+async def _fetch_peer_urls_by_member(layout: HostLayout, address: str) -> dict[str, Sequence[str]]:
     """Return all members' peer URLs by name, as the local etcd has stored them.
 
     Without quorum etcd serves no clients, but it still responds on its peer port.
@@ -216,21 +204,21 @@ def _fetch_peer_urls_by_member(layout: HostLayout, address: str) -> dict[str, Se
         Unavailable: It does not respond yet.
     """
     files = layout.etcd_tls_files
-    context = ssl.create_default_context(cafile=str(files.ca))
-    context.load_cert_chain(files.cert, files.key)
-    connection = http.client.HTTPSConnection(
-        address, PEER_PORT, timeout=CONNECT_TIMEOUT_S, context=context
-    )
+    context = await asyncio.to_thread(ssl.create_default_context, cafile=str(files.ca))
+    await asyncio.to_thread(context.load_cert_chain, files.cert, files.key)
+    headers = [("Host", str(HostPort(address, PEER_PORT)))]
     try:
-        connection.request("GET", "/members")
-        members = json.loads(connection.getresponse().read())
+        async with (
+            asyncio.timeout(MEMBERS_TIMEOUT_S),
+            connect((address, PEER_PORT), context) as peer,
+        ):
+            response = await send_request(peer, "GET", "/members", headers)
+            members = json.loads(await response.read(MEMBERS_BYTES_MAX))
         return {
             str(member["name"]): tuple(member["peerURLs"]) for member in members if "name" in member
         }
-    except (OSError, http.client.HTTPException, ValueError, KeyError, TypeError) as error:
-        raise Unavailable(f"etcd is not responding: {error}") from error
-    finally:
-        connection.close()
+    except (OSError, HttpError, ValueError, KeyError, TypeError) as error:
+        raise Unavailable(f"etcd is not responding: {str(error) or 'timed out'}") from error
 
 
 def _check_can_continue_alone(

@@ -23,16 +23,8 @@ from dray.host.layout import HostLayout
 from dray.host.store.encryption import BackupSecret, EncryptingWriter
 from dray.host.store.settings import LOOPBACK, client_url
 from dray.machine.disk_space import free_bytes_min
+from dray.scheduler.store.core import sealing
 from dray.scheduler.store.etcd import snapshot as etcd
-
-__all__ = [
-    "MANIFEST_LENGTH_BYTES",
-    "backup_file_name",
-    "key_files_by_name",
-    "prune_backups",
-    "remove_partial_backups",
-    "write_backup",
-]
 
 MANIFEST_LENGTH_BYTES: Final = 4
 PASSPHRASE_LENGTH_MIN: Final = 8
@@ -165,3 +157,12 @@ def prune_backups(directory: Path, keep: int = 7, latest: Path | None = None) ->
     for path in removed:
         path.unlink(missing_ok=True)
     return removed
+
+
+def read_key_file(path: Path) -> dict[int, bytes]:
+    """Return a file's keys by number, the current encryption key first.
+
+    Raises:
+        FailedPrecondition: It cannot be read, or holds something else.
+    """
+    return {sealing.key_number(key): key for key in sealing.split_keys(sealing.read_keys(path))}

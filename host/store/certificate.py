@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import dataclasses
 import json
-import subprocess
 from typing import Final
 
 from cryptography import x509
@@ -27,6 +26,7 @@ from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.layout import HostLayout
 from dray.host.store.settings import LOOPBACK
 from dray.utils.atomic_files import write_file
+from dray.utils.programs import run_program
 
 __all__ = [
     "issue_etcd_certificate",
@@ -182,11 +182,8 @@ def _list_global_ip_addresses() -> list[str]:
     """
     command = ("ip", "-j", "address", "show", "scope", "global")
     try:
-        output = subprocess.run(
-            command, capture_output=True, timeout=IP_COMMAND_TIMEOUT_S, check=True
-        ).stdout
-        links = json.loads(output)
-    except (OSError, subprocess.SubprocessError, ValueError):
+        links = json.loads(run_program(command, timeout_s=IP_COMMAND_TIMEOUT_S, check=True).output)
+    except (OSError, ValueError):
         return []
     addresses = [
         info["local"] for link in links for info in link.get("addr_info", ()) if "local" in info

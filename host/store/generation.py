@@ -10,9 +10,8 @@ import asyncio
 import contextlib
 import json
 import secrets
+import shutil
 import socket
-import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -28,8 +27,11 @@ from dray.host.store.database import (
     has_alarm_or_downgrade,
     read_cluster_version,
 )
-from dray.host.store.program import find_etcdutl, read_recorded_etcd_minor
+from dray.host.store.members import move_etcd_data_aside
+from dray.host.store.program import find_etcdutl, read_recorded_etcd_minor, record_etcd_minor
 from dray.host.store.settings import LOOPBACK, build_etcd_command, build_etcd_options, peer_url
+from dray.utils.polling import poll_blocking
+from dray.utils.programs import RunningProgram, run_program, start_program, stop_program
 
 RESTORE_TIMEOUT_S: Final = 600.0  # copies up to 2 GiB
 START_TIMEOUT_S: Final = 120.0
@@ -104,7 +106,10 @@ def _restore_with_etcdutl(
         f"--initial-advertise-peer-urls={peer_url(address)}",
         f"--initial-cluster-token={_create_cluster_token()}",
     )
-    subprocess.run(command, check=True, timeout=RESTORE_TIMEOUT_S)
+    result = run_program(command, timeout_s=RESTORE_TIMEOUT_S)
+    if result.status:
+        reason = result.errors.strip().rpartition("\n")[2] or f"exit status {result.status}"
+        raise FailedPrecondition(f"etcdutl cannot restore etcd's data: {reason}")
     database.unlink()
 
 
@@ -132,24 +137,24 @@ def _increment_generation(
             await store.close()
 
     with _run_temporary_etcd(layout, name, address) as (url, process, log):
-        deadline_s = time.monotonic() + START_TIMEOUT_S
-        while True:
+        for _ in poll_blocking(POLL_INTERVAL_S, START_TIMEOUT_S):
             try:
                 return asyncio.run(update(url))
             except (Unavailable, DeadlineExceeded) as error:
-                if process.poll() is not None or time.monotonic() > deadline_s:
-                    log_lines = log.read_text(errors="replace").splitlines()
-                    raise FailedPrecondition(
-                        "etcd does not start with the restored data: "
-                        f"{log_lines[-1] if log_lines else error.message}"
-                    ) from error
-                time.sleep(POLL_INTERVAL_S)
+                last_error = error
+            if process.poll() is not None:
+                break
+        log_lines = log.read_text(errors="replace").splitlines()
+        raise FailedPrecondition(
+            "etcd does not start with the restored data: "
+            f"{log_lines[-1] if log_lines else last_error.message}"
+        ) from last_error
 
 
 @contextlib.contextmanager
 def _run_temporary_etcd(
     layout: HostLayout, name: str, address: str
-) -> Iterator[tuple[str, subprocess.Popen[bytes], Path]]:
+) -> Iterator[tuple[str, RunningProgram, Path]]:
     """Start a new etcd cluster on random loopback ports; yield its URL, its process and its log."""
     client, peer = (f"https://{LOOPBACK}:{port}" for port in _find_two_free_ports())
     options = build_etcd_options(layout, name, address) | {
@@ -169,18 +174,13 @@ def _run_temporary_etcd(
     settings.write_text(yaml.safe_dump(options))
     try:
         with log.open("wb") as out:
-            process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out)
+            process = start_program(command, stdout=out, stderr=out)
     except OSError as error:
         raise FailedPrecondition(f"cannot start etcd: {error.strerror}") from error
     try:
         yield client, process, log
     finally:
-        process.terminate()
-        try:
-            process.wait(STOP_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+        if not stop_program(process, STOP_TIMEOUT_S):
             raise FailedPrecondition("etcd did not stop, so its data may be incomplete") from None
         settings.unlink()
         log.unlink()
@@ -191,3 +191,44 @@ def _find_two_free_ports() -> tuple[int, int]:
         one.bind((LOOPBACK, 0))
         other.bind((LOOPBACK, 0))
         return one.getsockname()[1], other.getsockname()[1]
+
+
+def rebuild_as_single_member(layout: HostLayout, name: str, address: str) -> int:
+    """Rebuild etcd's data as a single-member cluster; return the cluster's new generation.
+
+    It is restored from the database file, like a backup. etcd's `force-new-cluster` keeps the log
+    instead, but drops the last entries that a killed member had not yet marked as committed. Their
+    effect is already in the database, so members that join later and replay the log would diverge
+    permanently.
+
+    Args:
+        layout: The host's paths; etcd must be stopped.
+        name: The etcd member's name.
+        address: Its advertised IP address.
+
+    Raises:
+        FailedPrecondition: etcd is not installed, or the data holds no cluster.
+        OSError: The disk is full or broken.
+    """
+    staging = HostLayout(layout.manager_directory / "alone")  # on the disk that etcd's data are on
+    shutil.rmtree(staging.root, ignore_errors=True)
+    try:
+        staging.manager_directory.mkdir(mode=0o700, parents=True)
+        for original, copy in zip(_etcd_tls_paths(layout), _etcd_tls_paths(staging), strict=True):
+            shutil.copy2(original, copy)
+        record_etcd_minor(staging, read_recorded_etcd_minor(layout))
+        database = staging.manager_directory / "copy.db"
+        shutil.copy2(database_file(layout.etcd_data_directory), database)
+        generation = create_etcd_from_database(
+            database, staging, name, address, read_highest_generation(layout), is_new_instance=False
+        )
+        move_etcd_data_aside(layout, "readdress")
+        staging.etcd_data_directory.rename(layout.etcd_data_directory)
+    finally:
+        shutil.rmtree(staging.root, ignore_errors=True)
+    return generation
+
+
+def _etcd_tls_paths(layout: HostLayout) -> tuple[Path, Path, Path]:
+    files = layout.etcd_tls_files
+    return files.cert, files.key, files.ca

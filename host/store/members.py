@@ -116,10 +116,9 @@ def add_etcd_learner(
         DrayError: etcd failed.
     """
     url = peer_url(address)
-    cluster: str = _call_members_api(
+    return _call_members_api(
         urls, tls, lambda members: members.add_learner(name, url, has_data=has_data, wait_s=wait_s)
     )
-    return cluster
 
 
 def promote_member(urls: str, tls: Tls, address: str, *, wait_s: float = PROMOTE_TIMEOUT_S) -> None:
@@ -154,8 +153,7 @@ def remove_member(urls: str, tls: Tls, name: str, address: str = "") -> bool:
         DrayError: etcd failed.
     """
     url = peer_url(address) if address else ""
-    was_member: bool = _call_members_api(urls, tls, lambda members: members.remove(name, url))
-    return was_member
+    return _call_members_api(urls, tls, lambda members: members.remove(name, url))
 
 
 def remove_learner(urls: str, tls: Tls, address: str) -> bool:
@@ -165,8 +163,7 @@ def remove_learner(urls: str, tls: Tls, address: str) -> bool:
         DrayError: etcd failed.
     """
     url = peer_url(address)
-    is_absent: bool = _call_members_api(urls, tls, lambda members: members.remove_learner(url))
-    return is_absent
+    return _call_members_api(urls, tls, lambda members: members.remove_learner(url))
 
 
 def update_member_peer_url(urls: str, tls: Tls, name: str, address: str) -> bool:
@@ -178,10 +175,9 @@ def update_member_peer_url(urls: str, tls: Tls, name: str, address: str) -> bool
         NotFound: There is no member of that name.
         DrayError: etcd failed.
     """
-    has_changed: bool = _call_members_api(
+    return _call_members_api(
         urls, tls, lambda members: members.update_peer_url(name, peer_url(address))
     )
-    return has_changed
 
 
 def _call_members_api(

@@ -10,7 +10,6 @@ from __future__ import annotations
 import platform
 import re
 import shutil
-import subprocess
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +22,7 @@ from dray.host.core.etcd_versions import (
 )
 from dray.host.layout import HostLayout
 from dray.utils.atomic_files import write_file
+from dray.utils.programs import run_program
 
 VERSION_TIMEOUT_S: Final = 30.0
 # On these, etcd 3.4 starts only with ETCD_UNSUPPORTED_ARCH set to Go's name for them.
@@ -126,10 +126,8 @@ def find_etcdutl(minor: str, cluster_version: str) -> Path | None:
 
 def _read_version(command: tuple[str, ...]) -> str:
     try:
-        output = subprocess.check_output(
-            command, stderr=subprocess.DEVNULL, timeout=VERSION_TIMEOUT_S
-        )
-    except (OSError, subprocess.SubprocessError):
+        output = run_program(command, timeout_s=VERSION_TIMEOUT_S, check=True).text
+    except OSError:
         return ""
-    match = re.search(r"(?:etcd Version|etcdutl version): (\S+)", output.decode(errors="replace"))
+    match = re.search(r"(?:etcd Version|etcdutl version): (\S+)", output)
     return match[1] if match else ""

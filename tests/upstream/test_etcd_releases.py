@@ -20,10 +20,10 @@ from dray.host.store import generation
 from dray.host.store.backup import write_backup
 from dray.host.store.certificate import issue_etcd_certificate, read_etcd_ca
 from dray.host.store.database import repair_member_list
+from dray.host.store.generation import rebuild_as_single_member
 from dray.host.store.members import add_etcd_learner, remove_member, update_member_peer_url
 from dray.host.store.restore import restore_backup
 from dray.host.store.settings import peer_url
-from dray.host.store.single_member import rebuild_as_single_member
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Put, Txn
 from tests.integration.store.machine import NOW_S, StoreMachine, machines

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import subprocess
@@ -11,7 +12,9 @@ from pathlib import Path
 import pytest
 
 from dray.errors import Unavailable
-from dray.host.store.single_member import rebuild_as_single_member
+from dray.host.store.address import _fetch_peer_urls_by_member
+from dray.host.store.generation import rebuild_as_single_member
+from dray.host.store.settings import peer_url
 from dray.scheduler.setup.init import run_init
 from tests.integration.store.machine import StoreMachine, machines
 from tests.integration.store.test_members import found, join, write
@@ -68,6 +71,8 @@ def test_a_killed_server_goes_on_alone(tmp_path: Path) -> None:
         for key in ("/last", "/next"):  # etcd has committed a key when the file has a later one
             wait_for(partial(write, first, key), "both take writes")
             wait_for(partial(holds, database, key), "it is in the file")
+        peers = asyncio.run(_fetch_peer_urls_by_member(first.layout, first.address))
+        assert peers[first.name] == (peer_url(first.address),)
         first.kill()
         second.kill()
 

@@ -22,10 +22,11 @@ from dray.cli.exit_status import UsageError
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
-from dray.host.store import certificate, encryption, single_member
+from dray.host.store import certificate, encryption, generation
 from dray.host.store.backup import (
     backup_file_name,
     prune_backups,
+    read_key_file,
     remove_partial_backups,
     write_backup,
 )
@@ -44,7 +45,6 @@ from dray.host.store.encryption import (
     is_encrypted_with_key,
 )
 from dray.host.store.generation import read_highest_generation
-from dray.host.store.key_file import read_key_file
 from dray.host.store.members import move_etcd_data_aside, restore_set_aside_data
 from dray.host.store.settings import read_member_name_and_address, render_etcd_settings
 from dray.utils.atomic_files import write_file
@@ -201,8 +201,8 @@ def test_data_that_go_on_alone_stay_on_their_disk(layout, monkeypatch):
     database = layout.etcd_data_directory / "member/snap/db"
     database.parent.mkdir()
     database.touch()
-    monkeypatch.setattr(single_member, "create_etcd_from_database", restored)
-    assert single_member.rebuild_as_single_member(layout, "n1", ADDRESS) == 2
+    monkeypatch.setattr(generation, "create_etcd_from_database", restored)
+    assert generation.rebuild_as_single_member(layout, "n1", ADDRESS) == 2
     assert log.read_text() == "new"
     restore_set_aside_data(layout, "readdress")
     assert log.read_text() == "new"

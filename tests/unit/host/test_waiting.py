@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
 import json
 import ssl
-from io import BytesIO
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -21,6 +21,7 @@ from dray.host.store import address
 from dray.host.supervision.services import ForegroundServiceManager
 from dray.model import NodeCondition
 from dray.tls import Tls
+from dray.utils.http_client import Transport
 from tests.builders import CLUSTER_ID, a_node
 
 
@@ -71,15 +72,12 @@ def test_an_etcd_server_that_has_not_started_has_no_name(
 ) -> None:
     """Another machine was joining when all got new addresses."""
     members = [{"name": "n1", "peerURLs": ["https://192.0.2.1:7405"]}, {"peerURLs": ["https://x"]}]
-    answering = SimpleNamespace(
-        request=lambda *_: None,
-        getresponse=lambda: BytesIO(json.dumps(members).encode()),
-        close=lambda: None,
-    )
+    response = b"HTTP/1.1 200 OK\r\n\r\n" + json.dumps(members).encode()
+    peer = Transport(AsyncMock(), AsyncMock(side_effect=[response, b""]))
     context = SimpleNamespace(load_cert_chain=lambda *_: None)
     monkeypatch.setattr(ssl, "create_default_context", lambda **_: context)
-    monkeypatch.setattr(http.client, "HTTPSConnection", lambda *_, **__: answering)
-    found = address._fetch_peer_urls_by_member(HostLayout(tmp_path), "127.0.0.1")
+    monkeypatch.setattr(address, "connect", lambda *_: nullcontext(peer))
+    found = asyncio.run(address._fetch_peer_urls_by_member(HostLayout(tmp_path), "127.0.0.1"))
     assert found == {"n1": ("https://192.0.2.1:7405",)}
 
 
