@@ -22,7 +22,7 @@ from typing import Any, Final
 from benchmarks.name_watch import Asker, container_of, gateway
 from benchmarks.rolling import counted, start_client
 from benchmarks.told import about
-from dray.scheduler.planning.scaling import SCALE_DOWN_WINDOW_S
+from dray.scheduler.planning.scaling.replicas import SCALE_DOWN_WINDOW_S
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import BUSYBOX, WEB, Lab
 from tests.lab.etcd import EtcdCluster

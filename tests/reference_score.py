@@ -5,9 +5,9 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from dray.scheduler.planning.placement.columns.request import TaskDemand
 from dray.scheduler.planning.placement.score import (
     ScoringColumns,
-    TaskDemand,
     TaskMix,
     capacity_value,
     free_amounts_for_scoring,

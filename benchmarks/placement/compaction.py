@@ -25,11 +25,11 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.planning.placement import (
-    ClusterView,
     PlacementNode,
+    PlacementView,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
     plan_moves,
 )
@@ -43,7 +43,7 @@ LARGE: Final = ((100, 0.5), (300, 0.5))
 Figures: TypeAlias = dict[str, float]
 
 
-def half_empty(seed: int, nodes: int, stay: float) -> ClusterView:
+def half_empty(seed: int, nodes: int, stay: float) -> PlacementView:
     """Return a fleet that was packed full with the service mix and lost many of its tasks.
 
     Args:
@@ -68,7 +68,8 @@ def half_empty(seed: int, nodes: int, stay: float) -> ClusterView:
         )
         groups.append(TaskGroup(ServiceKey("shop", name), spec, (SlotKey("shop", name, 1),), 1))
     placed = {
-        each.slot.service: each.node_id for each in place(build_cluster_view(fleet), groups).placed
+        each.slot.service: each.node_id
+        for each in place(build_placement_view(fleet), groups).placed
     }
     rng = np.random.default_rng(seed)
     running: dict[NodeId, list[RunningTasks]] = {}
@@ -77,12 +78,12 @@ def half_empty(seed: int, nodes: int, stay: float) -> ClusterView:
         if where is not None and rng.random() < stay:
             share = RunningTasks(group.service, 1, group.spec.task.reservations, group.spec)
             running.setdefault(where, []).append(share)
-    return build_cluster_view(
+    return build_placement_view(
         [replace(node, running_tasks=tuple(running.get(node.node_id, ()))) for node in fleet]
     )
 
 
-def bound_freed(view: ClusterView, budget_moves: int) -> int:
+def bound_freed(view: PlacementView, budget_moves: int) -> int:
     """Return how many nodes no plan can free more of.
 
     By the volume of what runs, and by the budget: a node is freed by a move of each of its tasks,
@@ -98,11 +99,11 @@ def bound_freed(view: ClusterView, budget_moves: int) -> int:
     return min(_used_nodes(view) - needed, int((moves <= budget_moves).sum()))
 
 
-def _used_nodes(view: ClusterView) -> int:
+def _used_nodes(view: PlacementView) -> int:
     return sum(bool(node.running_tasks) for node in view.nodes)
 
 
-def exact_freed(view: ClusterView, budget_moves: int) -> tuple[int, bool]:
+def exact_freed(view: PlacementView, budget_moves: int) -> tuple[int, bool]:
     """Return how many nodes can be freed at all, any task moved anywhere, and whether it is proven.
 
     Alike tasks are one kind: z[kind, node] of them are on a node in the end, and a move is one more
@@ -139,7 +140,7 @@ def exact_freed(view: ClusterView, budget_moves: int) -> tuple[int, bool]:
     return n_nodes - used, is_proven
 
 
-def _kinds(view: ClusterView) -> tuple[list[tuple[int, int]], NDArray[np.int64]]:
+def _kinds(view: PlacementView) -> tuple[list[tuple[int, int]], NDArray[np.int64]]:
     """Return the kinds of tasks, and how many of each are on each used node."""
     counts: list[Counter[tuple[int, int]]] = []
     for node in view.nodes:

@@ -18,7 +18,8 @@ from numpy.typing import NDArray
 
 from benchmarks.placement.simulate import Simulation
 from benchmarks.placement.workload import WHOLE, Workload
-from dray.scheduler.planning.placement.score import TaskDemand, choose_gpus
+from dray.scheduler.planning.placement.columns.request import TaskDemand
+from dray.scheduler.planning.placement.score import choose_gpus
 
 __all__ = ["FgdPolicy"]
 

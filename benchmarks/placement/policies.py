@@ -19,9 +19,9 @@ from numpy.typing import NDArray
 from benchmarks.placement.fgd import FgdPolicy
 from benchmarks.placement.simulate import Policy, Simulation
 from benchmarks.placement.workload import Kind, Workload
+from dray.scheduler.planning.placement.columns.request import TaskDemand
 from dray.scheduler.planning.placement.score import (
     ScoringColumns,
-    TaskDemand,
     TaskMix,
     build_task_mix,
     choose_gpus,

@@ -1,6 +1,6 @@
 """Plays a trace through the engine in the rounds of a leader, to compare it with the simulation.
 
-The same trace goes through `place` and `update_cluster_view`: every round places so many tasks,
+The same trace goes through `place` and `update_placement_view`: every round places so many tasks,
 each a service of its own, by the mix of what runs and of what it has to place, and the next round
 sees them run.
 """
@@ -29,9 +29,9 @@ from dray.scheduler.planning.placement import (
     PlacementNode,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
-    update_cluster_view,
+    update_placement_view,
 )
 
 __all__ = ["measure_rounds"]
@@ -57,7 +57,7 @@ def _placed(
 ) -> dict[str, float]:
     nodes = {node.node_id: node for node in _nodes(fleet, models)}
     specs = {kind: _spec(kind, models) for kind in tasks}
-    view = build_cluster_view(list(nodes.values()))
+    view = build_placement_view(list(nodes.values()))
     kinds: list[Kind] = []
     for start in range(0, len(tasks), size):
         groups = [
@@ -79,7 +79,7 @@ def _placed(
             nodes[placed.node_id] = changed[placed.node_id] = replace(
                 node, running_tasks=(*node.running_tasks, share)
             )
-        view = update_cluster_view(view, changed.values())
+        view = update_placement_view(view, changed.values())
     demand, taken = _sums(tasks), _sums(kinds)
     names = ("pods", "cpu", "memory", "gpu")
     return {name: round(100 * taken[name] / demand[name], 2) for name in names}

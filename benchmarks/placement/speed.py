@@ -32,9 +32,9 @@ from dray.scheduler.planning.placement import (
     Placer,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
-    update_cluster_view,
+    update_placement_view,
 )
 
 __all__ = ["SPEED", "measure_speed"]
@@ -114,7 +114,7 @@ def single_decisions() -> Figures:
         [a_group(specs[number % SERVICES], 1, first=number // SERVICES + 1)]
         for number in range(SINGLES)
     ]
-    placer = Placer(build_cluster_view(a_fleet(5000)), [each[0] for each in groups])
+    placer = Placer(build_placement_view(a_fleet(5000)), [each[0] for each in groups])
     for each in groups[:SERVICES]:  # each kind has been met once
         placer.place(each)
     took_s = []
@@ -164,7 +164,7 @@ def _amounts(spec: ServiceSpec) -> tuple[int, int]:
 
 def one_large_group() -> Figures:
     """Return the time for 100,000 identical tasks onto 10,000 nodes."""
-    view = build_cluster_view(a_fleet(10_000))
+    view = build_placement_view(a_fleet(10_000))
     group = a_group(a_spec("web", 1000, 2048), 100_000)
     start_s, start_cpu_s = time.perf_counter(), time.process_time()
     result = place(view, [group])
@@ -178,7 +178,7 @@ def one_large_group() -> Figures:
 
 def a_million() -> Figures:
     """Return the time for 1,000,000 tasks of 1,000 services onto 10,000 nodes, and the memory."""
-    view = build_cluster_view(a_fleet(10_000))
+    view = build_placement_view(a_fleet(10_000))
     groups = [a_group(replace(spec), 1000) for spec in some_specs(1000, 1000, 2)]
     small = [
         replace(group, spec=a_spec(group.spec.name, 50 + 5 * (n % 60), 64 + 8 * (n % 97)))
@@ -235,7 +235,7 @@ def small_rounds(zones: int = 1) -> Figures:
             replace(node, labels=(*node.labels, ("zone", f"z{number % zones}")))
             for number, node in enumerate(nodes)
         ]
-    view = build_cluster_view(nodes)
+    view = build_placement_view(nodes)
     specs = some_specs(1000, 200, 3)
     took_s, took_cpu_s = [], []
     for number in range(ROUNDS):
@@ -251,7 +251,7 @@ def small_rounds(zones: int = 1) -> Figures:
         gone = [int(row) for row in rng.choice(10_000, 10, replace=False)]
         changed = [one_less(view.nodes[row]) for row in gone]
         start_s, start_cpu_s = time.perf_counter(), time.process_time()
-        view = update_cluster_view(view, changed)
+        view = update_placement_view(view, changed)
         place(view, groups)
         took_s.append(time.perf_counter() - start_s)
         took_cpu_s.append(time.process_time() - start_cpu_s)
@@ -271,7 +271,7 @@ def memory_of_a_view() -> Figures:
     empty_mib = _resident_mib()
     nodes = full_nodes(10_000, 1000, 1000)
     start_s = time.perf_counter()
-    view = build_cluster_view(nodes)
+    view = build_placement_view(nodes)
     took_s = time.perf_counter() - start_s
     return {
         "tasks": float(view.task_count),

@@ -41,24 +41,23 @@ from dray.scheduler.planning.reconcile import (
     VolumeRemoval,
     service_display_name,
 )
-from dray.scheduler.planning.reconcile.data.kept_volumes import VolumeReleases
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
-from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
+from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
+from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S, VolumeReleases
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.events import (
     leader_elected_event,
     node_condition_events,
     pending_reasons_and_events,
     planning_failure_event,
+    run_events,
     task_action_events,
 )
-from dray.scheduler.planning.round.failing_projects import FailingProjects
-from dray.scheduler.planning.round.failure_events import TaskFailureEvents, verdict_events
-from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
+from dray.scheduler.planning.round.fault_isolation import FailingProjects, plan_with_fault_isolation
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
 from dray.scheduler.planning.round.replaced_tasks import ReplacedTasks
-from dray.scheduler.planning.round.run_events import run_events
+from dray.scheduler.planning.round.service_events import TaskFailureEvents, verdict_events
 from dray.scheduler.planning.round.steps import AssignmentStep
 from dray.scheduler.planning.round.transactions import (
     BATCH_KEYS_MAX,

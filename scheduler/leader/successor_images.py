@@ -31,7 +31,8 @@ from dray.names import NodeId
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.nodes.core.image_sources import list_image_sources
 from dray.scheduler.nodes.images import ImageCopier, ImagePuller
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
+from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.replication.groups import ServiceImage
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.scheduler.state.environment import ApiEnvironment

@@ -24,7 +24,7 @@ from dray.model import (
 from dray.names import RequestId
 from dray.scheduler.commands.core import projects as writes
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.planning.reconcile.limits.addresses import static_addresses
+from dray.scheduler.planning.reconcile.task_limits import static_addresses
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.snapshot import Snapshot

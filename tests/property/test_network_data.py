@@ -8,7 +8,7 @@ from hypothesis import event, given
 from hypothesis import strategies as st
 
 from dray.model import Mount, MountKind, NetworkMount, NodeCondition
-from dray.scheduler.planning.reconcile.data.network_data import export_at
+from dray.scheduler.planning.reconcile.inputs.observed import export_at
 from dray.scheduler.store.core.records import VolumePin
 from tests.builders import a_record, a_service
 from tests.contract.reconcile.world import World

@@ -38,7 +38,7 @@ from dray.scheduler.planning.placement import (
     PlacementRules,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
 )
 from dray.units import parse_cpus
@@ -246,7 +246,7 @@ def test_every_guarantee_holds(
     cluster: tuple[PlacementNode, ...], groups: tuple[TaskGroup, ...]
 ) -> None:
     """Never over-committed, nothing violated, nothing lost, refused only when no node will do."""
-    result = place(build_cluster_view(cluster), groups)
+    result = place(build_placement_view(cluster), groups)
     oracle.check(cluster, groups, result)
 
 
@@ -258,11 +258,11 @@ def test_the_order_of_nodes_means_nothing(
 ) -> None:
     """The same cluster gives the same answer, twice and in any order, and is left as it was."""
     shuffled = data.draw(st.permutations(cluster))
-    view = build_cluster_view(cluster)
+    view = build_placement_view(cluster)
     free = view.free.copy()
     first = place(view, groups)
     assert place(view, groups) == first
-    assert place(build_cluster_view(shuffled), groups) == first
+    assert place(build_placement_view(shuffled), groups) == first
     assert np.array_equal(view.free, free)
 
 
@@ -283,7 +283,7 @@ def test_replicas_spread_evenly_over_zones_with_room(
         placement=Placement(spread_over=("node.labels.zone",)),
         dray=ServiceExtensions(policy=policy),
     )
-    result = place(build_cluster_view(cluster), (a_group(spec, replicas),))
+    result = place(build_placement_view(cluster), (a_group(spec, replicas),))
     zone_of = dict(zip((node.node_id for node in cluster), zones_of_nodes, strict=True))
     counts = dict.fromkeys(zones_of_nodes, 0)
     for placed in result.placed:
@@ -320,8 +320,8 @@ def test_a_class_of_nodes_is_other_capacities(
         replace(node, capacity=_given_out(node.capacity, percent, reserve)) if row % 2 else node
         for row, node in enumerate(labelled)
     ]
-    assert place(build_cluster_view(labelled, rules), groups) == place(
-        build_cluster_view(same), groups
+    assert place(build_placement_view(labelled, rules), groups) == place(
+        build_placement_view(same), groups
     )
 
 
@@ -370,7 +370,7 @@ def test_a_smaller_amount_that_is_named_fits_and_is_the_largest_that_does(
 ) -> None:
     """Whoever writes it into the file has all tasks placed that were said to fit, and no less."""
     cluster, spec = case
-    unplaced = place(build_cluster_view(cluster), [a_group(spec, waiting)]).unplaced
+    unplaced = place(build_placement_view(cluster), [a_group(spec, waiting)]).unplaced
     told = CPUS.search(unplaced[0].explanation) if unplaced else None
     assume(told is not None)
     assert told is not None
@@ -397,7 +397,7 @@ def _left_with(
         nodes = [_with_smaller(node, after) for node in cluster]
         waiting += sum(_own(one) - _own(other) for one, other in zip(cluster, nodes, strict=True))
     smaller = replace(spec, task=replace(spec.task, reservations=after))
-    result = place(build_cluster_view(nodes), [a_group(smaller, waiting)])
+    result = place(build_placement_view(nodes), [a_group(smaller, waiting)])
     return sum(len(each.slots) for each in result.unplaced)
 
 

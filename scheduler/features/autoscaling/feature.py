@@ -22,7 +22,7 @@ from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.damage import find_corrupt_records
 from dray.scheduler.planning.round.transactions import fences_of, operation_batches
-from dray.scheduler.planning.scaling import (
+from dray.scheduler.planning.scaling.replicas import (
     ScalingState,
     decide_replicas,
     describe_recommendation,

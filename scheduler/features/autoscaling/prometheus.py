@@ -15,8 +15,11 @@ from urllib.parse import SplitResult, quote, urlsplit
 from dray.cluster.node_messages import OpenRelay
 from dray.model import PrometheusTarget
 from dray.scheduler.planning.reconcile import AssignedTask
-from dray.scheduler.planning.scaling.host_allowlist import is_host_allowed
-from dray.scheduler.planning.scaling.metric_values import MetricValue, parse_prometheus_response
+from dray.scheduler.planning.scaling.metric_values import (
+    MetricValue,
+    is_host_allowed,
+    parse_prometheus_response,
+)
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.utils.http_client import Transport, connect, send_request
 from dray.views import PortTarget, TaskTarget

@@ -1,17 +1,20 @@
-"""Parses a job's cron or `@every` schedule, and computes its scheduled times (*ticks*).
+"""Parses a job's schedule, computes its times (*ticks*), and decides what happens at each.
 
 Cron fields are read in a time zone, with the daylight saving rules of Debian's cron: a job in a
 skipped hour runs once, after the gap; a job in a repeated hour runs only the first time; an hourly
 job runs in every hour that passes. `cronsim` handles minutes; seconds are added here.
 
 Ticks do not depend on when they are computed, so every leader gets the same ones.
+
+The decision is stored before anything runs, and each scheduled time (*tick*) is decided once: a new
+leader continues from the stored state, whatever its own clock says.
 """
 
 from __future__ import annotations
 
 import zoneinfo
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
 from typing import Final
@@ -19,8 +22,7 @@ from typing import Final
 from cronsim import CronSim, CronSimError
 
 from dray.errors import InvalidRequest
-
-__all__ = ["Schedule"]
+from dray.model import MissedTicks, Overlap
 
 INTERVAL_PREFIX: Final = "@every "
 _MINUTE_S: Final = 60
@@ -28,6 +30,11 @@ _INTERVAL_MAX_S: Final = 366 * 86_400  # keeps ticks within the range of dates
 _CRON_FIELD_COUNT: Final = 5  # an optional sixth field in front is the seconds
 # Increasing windows in which to search for the newest tick, so that few ticks are enumerated.
 _LOOKBACK_SPANS_S: Final = (60.0, 3_600.0, 86_400.0, 32 * 86_400.0, 366 * 86_400.0)
+
+MISSED_AFTER_S: Final = 60.0  # leader election takes 15 s at most
+CLOCK_AHEAD_MAX_S: Final = 3_600.0  # a time further ahead came from a wrong clock, and is reset
+_MISSED_REASON: Final = "the cluster had no leader"
+_OVERLAP_REASON: Final = "the previous run had not ended"
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,3 +133,86 @@ class Schedule:
 
 
 _UNIX_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+
+
+@dataclass(frozen=True, slots=True)
+class SchedulePolicy:
+    """A job's schedule, and its policies for overlapping and missed runs."""
+
+    schedule: Schedule
+    overlap: Overlap = Overlap.SKIP
+    missed: MissedTicks = MissedTicks.ONCE
+
+
+@dataclass(frozen=True, slots=True)
+class TickState:
+    """The decisions made about a job's ticks.
+
+    Attributes:
+        decided_until_unix_s: Every tick up to this time is decided.
+        queued_tick_unix_s: A tick that waits for the previous run to finish; 0: none.
+        skipped_unix_s: The last skipped tick; 0: none.
+        skipped_reason: Why it was skipped.
+        tick_to_run_unix_s: The tick to start a run for now; 0: none.
+        should_stop_current_run: The run in progress must be stopped.
+    """
+
+    decided_until_unix_s: float
+    queued_tick_unix_s: float = 0.0
+    skipped_unix_s: float = 0.0
+    skipped_reason: str = ""
+    tick_to_run_unix_s: float = 0.0
+    should_stop_current_run: bool = False
+
+
+def should_reset_after_clock_change(
+    schedule: Schedule, until_unix_s: float, now_unix_s: float
+) -> bool:
+    """Return whether to count ticks from now on, after the leader's clock was set back.
+
+    A tick that has just run is not repeated, but a job never loses several ticks.
+
+    Args:
+        schedule: The job's ticks.
+        until_unix_s: Every tick up to this time was decided before the clock was set.
+        now_unix_s: The leader's wall clock.
+    """
+    following = schedule.next_time_after(now_unix_s + MISSED_AFTER_S)
+    loses_several = following is not None and following < until_unix_s
+    return loses_several or until_unix_s > now_unix_s + CLOCK_AHEAD_MAX_S
+
+
+def advance_ticks(
+    policy: SchedulePolicy,
+    previous: TickState,
+    now_unix_s: float,
+    *,
+    is_busy: bool,
+    obstacle: str = "",
+) -> TickState:
+    """Return the next tick state. It must be stored before the next call.
+
+    Args:
+        policy: The job's schedule and policies.
+        previous: The previous state.
+        now_unix_s: The leader's wall clock.
+        is_busy: A run is, or may be, in progress.
+        obstacle: Why that run is stuck; empty: it is not, as far as known.
+    """
+    ticks = replace(previous, tick_to_run_unix_s=0.0, should_stop_current_run=False)
+    if ticks.decided_until_unix_s > now_unix_s + CLOCK_AHEAD_MAX_S:
+        return replace(ticks, decided_until_unix_s=now_unix_s, queued_tick_unix_s=0.0)
+    due = policy.schedule.last_time_between(ticks.decided_until_unix_s, now_unix_s)
+    if due is not None:
+        ticks = replace(ticks, decided_until_unix_s=due)
+        if policy.missed is MissedTicks.SKIP and now_unix_s - due > MISSED_AFTER_S:
+            ticks = replace(ticks, skipped_unix_s=due, skipped_reason=_MISSED_REASON)
+        elif is_busy and policy.overlap is Overlap.SKIP:
+            ticks = replace(ticks, skipped_unix_s=due, skipped_reason=obstacle or _OVERLAP_REASON)
+        else:
+            ticks = replace(ticks, queued_tick_unix_s=due)
+    if not ticks.queued_tick_unix_s:
+        return ticks
+    if is_busy:
+        return replace(ticks, should_stop_current_run=policy.overlap is Overlap.REPLACE)
+    return replace(ticks, tick_to_run_unix_s=ticks.queued_tick_unix_s, queued_tick_unix_s=0.0)

@@ -1,12 +1,12 @@
 """Placement: assigns tasks to nodes. Pure, vectorised over numpy columns with one row per node."""
 
-from dray.scheduler.planning.placement.advice.rebalance import Move, MoveGoal, MovePlan, plan_moves
 from dray.scheduler.planning.placement.columns.cluster import (
-    ClusterView,
-    build_cluster_view,
-    update_cluster_view,
+    PlacementView,
+    build_placement_view,
+    update_placement_view,
 )
 from dray.scheduler.planning.placement.columns.request import ColocationGroup, TaskGroup
+from dray.scheduler.planning.placement.moves.plan import Move, MoveGoal, MovePlan, plan_moves
 from dray.scheduler.planning.placement.node import (
     NodeClass,
     PlacementNode,
@@ -28,7 +28,6 @@ from dray.scheduler.planning.placement.solve import Placer, place
 
 __all__ = [
     "ClosestFittingNode",
-    "ClusterView",
     "ColocationGroup",
     "Eviction",
     "Move",
@@ -40,6 +39,7 @@ __all__ = [
     "PlacementNode",
     "PlacementResult",
     "PlacementRules",
+    "PlacementView",
     "Placer",
     "RefusalCount",
     "RefusalReason",
@@ -47,8 +47,8 @@ __all__ = [
     "RunningTasks",
     "TaskGroup",
     "UnplacedSlots",
-    "build_cluster_view",
+    "build_placement_view",
     "place",
     "plan_moves",
-    "update_cluster_view",
+    "update_placement_view",
 ]

@@ -15,7 +15,7 @@ from dray.model import GPU_MILLIS_WHOLE, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.constraints.affinity import (
+from dray.scheduler.planning.placement.conditions import (
     evaluate_affinities,
     has_anti_affinity_to,
     host_port_capacity,

@@ -27,7 +27,7 @@ from dray.model import GPU_MILLIS_WHOLE, PackingPolicy
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, subtract_demand
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.constraints.affinity import (
+from dray.scheduler.planning.placement.conditions import (
     AffinityEffect,
     TopologyDomainLimit,
     evaluate_affinities,

@@ -9,7 +9,7 @@ from dray.model import AffinityTarget, ServiceKey
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import (
     UNLIMITED,
-    ClusterView,
+    PlacementView,
     reservation_row,
 )
 from dray.scheduler.planning.placement.columns.request import TaskGroup
@@ -24,7 +24,7 @@ _SortKey: TypeAlias = tuple[int, int, float]
 _SortPosition: TypeAlias = tuple[_SortKey, int]
 
 
-def placement_order(view: ClusterView, groups: Sequence[TaskGroup]) -> list[int]:
+def placement_order(view: PlacementView, groups: Sequence[TaskGroup]) -> list[int]:
     """Return the indices of the groups in the order in which they are placed.
 
     Higher priority first; then a service before those with a required affinity to it; then the
@@ -94,7 +94,7 @@ def _affinity_targets(group: TaskGroup) -> set[ServiceKey]:
     }
 
 
-def _average_capacity(view: ClusterView) -> NDArray[np.float64]:
+def _average_capacity(view: PlacementView) -> NDArray[np.float64]:
     """Return the capacity of an average node, float64[n_resources]; infinite if not limited."""
     if not len(view.nodes):
         return np.ones(len(view.resource_names))
@@ -111,7 +111,7 @@ def _average_capacity(view: ClusterView) -> NDArray[np.float64]:
 
 
 def _task_size_relative_to_node(
-    view: ClusterView, group: TaskGroup, average: NDArray[np.float64]
+    view: PlacementView, group: TaskGroup, average: NDArray[np.float64]
 ) -> float:
     """Return the size of a task: its largest share of an average node, and GPUs above all else."""
     reservations = group.spec.task.reservations

@@ -18,12 +18,14 @@ from typing import Any, Final, Generic, TypeVar
 from dray.model import PackingPolicy, ServiceKey, ServiceSpec
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cache import CachedColumns
 from dray.scheduler.planning.placement.columns.cluster import (
     UNLIMITED,
-    ClusterView,
+    PlacementView,
     TaskCountsByNode,
     subtract_demand,
 )
+from dray.scheduler.planning.placement.columns.filters import AttributeMasks, attribute_masks
 from dray.scheduler.planning.placement.columns.request import (
     GPU_MODELS_MAX,
     TaskGroup,
@@ -31,8 +33,6 @@ from dray.scheduler.planning.placement.columns.request import (
     build_request,
     gpu_demand,
 )
-from dray.scheduler.planning.placement.columns.view_cache import CachedColumns
-from dray.scheduler.planning.placement.constraints.filters import AttributeMasks, attribute_masks
 from dray.scheduler.planning.placement.node import (
     TASK_COUNT_COLUMN,
     HostPortRange,
@@ -232,7 +232,7 @@ class FreeCapacityTable:
 
     def __init__(
         self,
-        view: ClusterView,
+        view: PlacementView,
         scoring: ScoringInputs,
         kept: tuple[CachedColumns, NDArray[np.intp]] | None,
     ) -> None:
@@ -281,7 +281,7 @@ class FreeCapacityTable:
             self.rank_offsets,
         )
 
-    def reset_rows_from_view(self, view: ClusterView, rows: NDArray[np.intp]) -> None:
+    def reset_rows_from_view(self, view: PlacementView, rows: NDArray[np.intp]) -> None:
         """Take the amounts of some rows from a view."""
         self.free[rows] = view.free[rows]
         self.gpu_free[rows] = view.gpu_free[rows]
@@ -419,7 +419,7 @@ class PlacementState:
         eviction_counts: Numbers of tasks that are to end in this round, by row and service.
     """
 
-    def __init__(self, view: ClusterView, groups: Iterable[TaskGroup] = ()) -> None:
+    def __init__(self, view: PlacementView, groups: Iterable[TaskGroup] = ()) -> None:
         """Begin with a view.
 
         Args:
@@ -688,7 +688,7 @@ class PlacementState:
 
 
 def _choose_scoring_inputs(
-    view: ClusterView, groups: Iterable[TaskGroup]
+    view: PlacementView, groups: Iterable[TaskGroup]
 ) -> tuple[ScoringInputs, bool]:
     """Return the task mix to score by, and whether it is the one in the view cache."""
     arriving: dict[TaskKind, int] = {}
@@ -706,7 +706,7 @@ def _choose_scoring_inputs(
     return _build_scoring_inputs(view, kinds), False
 
 
-def _build_scoring_inputs(view: ClusterView, kinds: Mapping[TaskKind, int]) -> ScoringInputs:
+def _build_scoring_inputs(view: PlacementView, kinds: Mapping[TaskKind, int]) -> ScoringInputs:
     """Return the mix of these kinds; their order does not matter."""
     ordered = sorted(kinds.items(), key=lambda item: (-item[1], repr(item[0])))
     amounts = np.array(

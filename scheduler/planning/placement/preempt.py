@@ -19,7 +19,7 @@ from dray.model import ServiceKey, ServiceSpec, SlotKey
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import reservation_row, subtract_demand
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.constraints.conditions import placement_condition_masks
+from dray.scheduler.planning.placement.conditions import placement_condition_masks
 from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
 from dray.scheduler.planning.placement.placement_state import PlacementState, has_enough_gpus
 from dray.scheduler.planning.placement.result import Eviction, RefusalReason

@@ -27,22 +27,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-
-__all__ = [
-    "AVERAGE_TASK_WEIGHT",
-    "MILLIS_PER_GPU",
-    "SCORE_QUANTIZATION_STEP",
-    "TASK_KINDS_MAX",
-    "ScoringColumns",
-    "TaskDemand",
-    "TaskMix",
-    "build_task_mix",
-    "capacity_value",
-    "choose_gpus",
-    "free_amounts_for_scoring",
-    "gpu_free_after_placement",
-    "quantize_value_loss",
-]
+from dray.scheduler.planning.placement.columns.request import TaskDemand
 
 TASK_KINDS_MAX: Final = 32
 """Kinds of task in a mix; the most frequent are kept."""
@@ -62,23 +47,6 @@ SCORING_BATCH_ROWS: Final = 512
 _ROUNDING_EPSILON: Final = 1e-9  # in steps: sums of floats must not fall under a step's edge
 _UNLIMITED_TASK_COUNT: Final = 1e30  # a count that no other resource exceeds
 _HALF_UNIT: Final = 0.5  # lets 0 free units stand for "enough" where nothing is asked
-
-
-@dataclass(frozen=True, slots=True)
-class TaskDemand:
-    """The amounts that one task of a kind takes.
-
-    Attributes:
-        amounts: int64[n_resources], in the units of the columns.
-        gpu_count: GPUs; 0 means none.
-        gpu_millis: Of each of them: 1,000 is a whole one; less only where `gpu_count` is 1.
-        gpu_models: Bit i is set where model i will do; -1: any.
-    """
-
-    amounts: NDArray[np.int64]
-    gpu_count: int = 0
-    gpu_millis: int = 0
-    gpu_models: int = -1
 
 
 @dataclass(frozen=True, slots=True)

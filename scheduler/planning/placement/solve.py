@@ -34,16 +34,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from dray.scheduler.planning.placement.advice.explain import explain_unplaced_slots
 from dray.scheduler.planning.placement.colocation import (
     ColocationTarget,
     best_node_among,
     choose_colocation_target,
 )
 from dray.scheduler.planning.placement.columns.arrays import np
-from dray.scheduler.planning.placement.columns.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.cluster import PlacementView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
-from dray.scheduler.planning.placement.constraints.conditions import placement_condition_masks
+from dray.scheduler.planning.placement.conditions import placement_condition_masks
+from dray.scheduler.planning.placement.explain import explain_unplaced_slots
 from dray.scheduler.planning.placement.fill import GroupPlacement, place_group
 from dray.scheduler.planning.placement.order import placement_order
 from dray.scheduler.planning.placement.placement_state import PlacementState
@@ -61,7 +61,7 @@ __all__ = ["Placer", "place"]
 _NOTHING_PLACED: Final = GroupPlacement([], [])
 
 
-def place(cluster: ClusterView, groups: Sequence[TaskGroup]) -> PlacementResult:
+def place(cluster: PlacementView, groups: Sequence[TaskGroup]) -> PlacementResult:
     """Return a node for every slot of every group, or why there is none.
 
     Args:
@@ -80,7 +80,7 @@ class Placer:
     Not thread-safe.
     """
 
-    def __init__(self, cluster: ClusterView, expected: Sequence[TaskGroup] = ()) -> None:
+    def __init__(self, cluster: PlacementView, expected: Sequence[TaskGroup] = ()) -> None:
         """Begin with a view.
 
         Args:

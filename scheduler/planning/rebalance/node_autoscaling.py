@@ -17,8 +17,8 @@ from typing import Final
 
 from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceRevision, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import is_node_schedulable
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
+from dray.scheduler.planning.reconcile.inputs.planning_context import is_node_schedulable
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["NodeRecommendation", "NodeRecommender", "idle_nodes"]

@@ -8,12 +8,18 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, field
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
-from dray.model import ServiceRecord, ServiceRevision, SlotKey, StoreRevision, UpdateOrder
+from dray.model import (
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+    SlotKey,
+    StoreRevision,
+    UpdateOrder,
+)
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.placement.columns.request import ColocationGroup
-from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
@@ -23,28 +29,6 @@ from dray.scheduler.store.core.records import (
     VolumePin,
 )
 from dray.scheduler.store.core.snapshot import VolumeKey
-
-__all__ = [
-    "UPDATE_REASONS",
-    "Action",
-    "ActionReason",
-    "CreateTask",
-    "DeleteAssignment",
-    "DeleteJobRun",
-    "DeleteProject",
-    "DeleteVerdict",
-    "ForgetTask",
-    "MoveTask",
-    "Plan",
-    "PlanningFailure",
-    "StatusNote",
-    "StopTask",
-    "StoreJobRun",
-    "StoreVerdict",
-    "Verdict",
-    "VerdictChange",
-    "VolumeRemoval",
-]
 
 
 class ActionReason(enum.Enum):
@@ -303,3 +287,16 @@ class Plan:
             "planned": len(self.actions),
             "verdicts": len(self.verdicts),
         }
+
+
+class ImageNeed(NamedTuple):
+    """The image of a revision, on the node that is about to get one of its tasks.
+
+    With `after_unix_s` the node has such a task, and only its response after that time matters: it
+    shows that the daemon and the engine would have reported an earlier exit.
+    """
+
+    service: ServiceKey
+    revision: ServiceRevision
+    node_id: NodeId
+    after_unix_s: float = 0.0

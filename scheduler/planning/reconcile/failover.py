@@ -10,14 +10,6 @@ from dray.model import JOB_KINDS, AttemptState, Health, RestartCondition, Servic
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = [
-    "FAILOVER_DELAY_NOTE_SUFFIX",
-    "describe_failover_delays",
-    "find_starting_replacement",
-    "is_blocked_by_full_disk",
-    "is_blocked_by_unresponsive_engine",
-]
-
 FAILOVER_DELAY_NOTE_SUFFIX: Final = "(failover delay)"  # ends each note about one
 
 
@@ -87,3 +79,21 @@ def describe_failover_delays(context: PlanningContext, service: ServiceKey) -> I
                 f"node {context.node_name(node_id)} is down; its tasks are not replaced before "
                 f"{due:%H:%M:%S} UTC {FAILOVER_DELAY_NOTE_SUFFIX}"
             )
+
+
+def singleton_wait_messages(context: PlanningContext, key: ServiceKey) -> Iterator[str]:
+    """Yield why no other task of a singleton may start yet, and until when."""
+    for items in context.assigned_tasks.get(key, {}).values():
+        for item in items:
+            node = context.node_observation(item.node_id)
+            if (
+                node is not None
+                and node.singleton_lease_expiry_unix_s
+                and not node.has_singleton_lease_expired
+            ):
+                until = datetime.fromtimestamp(node.singleton_lease_expiry_unix_s, UTC)
+                name = context.node_name(item.node_id)
+                yield (
+                    f"node {name} is unreachable and may run the task until {until:%H:%M:%S} UTC: "
+                    "no replacement starts before then"
+                )

@@ -14,7 +14,7 @@ from typing import Final
 
 from dray.model import ServiceKey, ServiceModeKind, ServiceRecord
 from dray.names import NodeId
-from dray.scheduler.planning.placement.constraints.eligibility import is_eligible
+from dray.scheduler.planning.placement.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask

@@ -37,8 +37,6 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.data.colocation_groups import ColocationGroups
-from dray.scheduler.planning.reconcile.data.stale_guard import StaleCopyGuard
-from dray.scheduler.planning.reconcile.data.succession import wait_for_predecessors
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -50,6 +48,8 @@ from dray.scheduler.planning.reconcile.services import (
     service_display_name,
 )
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
+from dray.scheduler.planning.reconcile.stale_guard import StaleCopyGuard
+from dray.scheduler.planning.reconcile.succession import wait_for_predecessors
 from dray.scheduler.planning.reconcile.verdicts import housekeeping_changes, store_key_of_change
 from dray.scheduler.store.core.snapshot import Snapshot
 

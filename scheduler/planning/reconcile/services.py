@@ -38,9 +38,14 @@ from dray.scheduler.planning.reconcile.data.volumes import (
     per_slot_pinnings,
     pinning_volume_keys,
 )
+from dray.scheduler.planning.reconcile.dependencies import (
+    unmet_dependency_for_start,
+    unmet_dependency_for_update,
+)
 from dray.scheduler.planning.reconcile.failover import (
     describe_failover_delays,
     find_starting_replacement,
+    singleton_wait_messages,
 )
 from dray.scheduler.planning.reconcile.global_slots import (
     global_slot_nodes,
@@ -51,32 +56,27 @@ from dray.scheduler.planning.reconcile.global_slots import (
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.inputs.traffic import gather_canary_inputs
-from dray.scheduler.planning.reconcile.limits.addresses import addresses_taken_by_other_services
-from dray.scheduler.planning.reconcile.limits.capacity_bound import (
-    TASK_CAPACITY_BOUND_MIN,
-    task_capacity_bound,
-)
-from dray.scheduler.planning.reconcile.limits.dependencies import (
-    unmet_dependency_for_start,
-    unmet_dependency_for_update,
-)
-from dray.scheduler.planning.reconcile.limits.disruption_budget import slots_over_budget
-from dray.scheduler.planning.reconcile.limits.scale_down import surplus_tasks_to_keep
-from dray.scheduler.planning.reconcile.limits.singletons import singleton_wait_messages
-from dray.scheduler.planning.reconcile.paused_updates import find_revision_fallback
-from dray.scheduler.planning.reconcile.rollback_target import with_safe_rollback_target
-from dray.scheduler.planning.reconcile.rollout_status import (
-    UNFINISHED_ROLLOUT_STATES,
-    confirm_reports,
-    rollout_status_by_slot,
-)
 from dray.scheduler.planning.reconcile.slots import (
     DesiredSlot,
     UnchangedSlotCheck,
     create_first_task,
     plan_slot,
     stop_or_forget_tasks,
+)
+from dray.scheduler.planning.reconcile.task_limits import (
+    TASK_CAPACITY_BOUND_MIN,
+    addresses_taken_by_other_services,
+    slots_over_budget,
+    surplus_tasks_to_keep,
+    task_capacity_bound,
+)
+from dray.scheduler.planning.reconcile.updates import (
+    UNFINISHED_ROLLOUT_STATES,
+    confirm_reports,
+    find_revision_fallback,
+    gather_canary_inputs,
+    rollout_status_by_slot,
+    with_safe_rollback_target,
 )
 from dray.scheduler.planning.rollout import (
     RolloutStep,

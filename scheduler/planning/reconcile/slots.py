@@ -22,7 +22,7 @@ from dataclasses import dataclass, replace
 
 from dray.model import AttemptState, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
 from dray.names import NodeId
-from dray.scheduler.planning.placement.constraints.eligibility import is_eligible
+from dray.scheduler.planning.placement.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,

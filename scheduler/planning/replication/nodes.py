@@ -6,10 +6,10 @@ from dataclasses import dataclass
 
 from dray.model import Availability, NodeCondition
 from dray.names import NodeId
-from dray.scheduler.planning.placement.constraints.eligibility import ineligibility_reason
+from dray.scheduler.planning.placement.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import not_ready_reason
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
+from dray.scheduler.planning.reconcile.inputs.planning_context import not_ready_reason
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.store.core.snapshot import Snapshot
 

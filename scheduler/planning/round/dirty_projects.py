@@ -32,8 +32,9 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import ObservedState, PlanScope, TaskIndex
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
-from dray.scheduler.planning.reconcile.moves import moving_slots
+from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
+from dray.scheduler.planning.reconcile.inputs.planning_context import moving_slots
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys
 

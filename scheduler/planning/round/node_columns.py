@@ -1,4 +1,4 @@
-"""Keeps placement's `ClusterView` up to date from round to round.
+"""Keeps placement's `PlacementView` up to date from round to round.
 
 A node's row is recomputed only when its record, its Hello, its schedulability or its assignment has
 changed. Snapshots share unchanged objects, so that check is mostly an identity comparison.
@@ -25,17 +25,17 @@ from dray.model import (
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.placement import (
-    ClusterView,
     ColocationGroup,
     PlacementNode,
     PlacementRules,
+    PlacementView,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
-    update_cluster_view,
+    build_placement_view,
+    update_placement_view,
 )
 from dray.scheduler.planning.reconcile import ActionReason, CreateTask, MoveTask, ObservedState
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import (
+from dray.scheduler.planning.reconcile.inputs.planning_context import (
     is_node_schedulable,
     not_ready_reason,
 )
@@ -77,9 +77,9 @@ class ClusterViewBuilder:
         self.errors_by_node: dict[NodeId, Exception] = {}
         self._inputs_by_node: dict[NodeId, _RowInputs] = {}
         self._rules = rules
-        self._last_view: ClusterView | None = None  # made when it is needed: it takes numpy
+        self._last_view: PlacementView | None = None  # made when it is needed: it takes numpy
 
-    def current_view(self, snapshot: Snapshot, observed: ObservedState) -> ClusterView:
+    def current_view(self, snapshot: Snapshot, observed: ObservedState) -> PlacementView:
         """Return the columns for a snapshot and what was observed.
 
         Args:
@@ -101,7 +101,7 @@ class ClusterViewBuilder:
                 fresh[node_id] = inputs
         removed = [node_id for node_id in self._inputs_by_node if node_id not in snapshot.nodes]
         if self._last_view is None:
-            self._last_view = build_cluster_view([], self._rules)
+            self._last_view = build_placement_view([], self._rules)
         if fresh or removed:
             self._last_view = self._update_view(self._last_view, snapshot, fresh, removed)
             self._inputs_by_node.update(fresh)
@@ -128,11 +128,11 @@ class ClusterViewBuilder:
 
     def _update_view(
         self,
-        last: ClusterView,
+        last: PlacementView,
         snapshot: Snapshot,
         fresh: Mapping[NodeId, _RowInputs],
         removed: list[NodeId],
-    ) -> ClusterView:
+    ) -> PlacementView:
         """Return the last columns with some nodes changed.
 
         A node whose data causes errors gets no new tasks, and is added to `errors_by_node`.
@@ -140,7 +140,7 @@ class ClusterViewBuilder:
         for node_id in (*fresh, *removed):
             self.errors_by_node.pop(node_id, None)
         view = call_catching_errors(
-            lambda: update_cluster_view(
+            lambda: update_placement_view(
                 last,
                 [_build_placement_node(snapshot, inputs) for inputs in fresh.values()],
                 removed,
@@ -148,7 +148,7 @@ class ClusterViewBuilder:
         )
         if not isinstance(view, Exception):
             return view
-        return update_cluster_view(
+        return update_placement_view(
             last,
             [self._placement_node_or_placeholder(snapshot, inputs) for inputs in fresh.values()],
             removed,
@@ -160,7 +160,7 @@ class ClusterViewBuilder:
         """Return a node, or a placeholder without capacity if its data causes errors."""
         record = inputs.record
         alone = call_catching_errors(
-            lambda: build_cluster_view(
+            lambda: build_placement_view(
                 [_build_placement_node(snapshot, inputs)], self._rules
             ).nodes[0]
         )

@@ -1,9 +1,13 @@
-"""Plans a round: reconciles, places new tasks, and returns the steps to write, without acting."""
+"""Plans a round: reconciles, places new tasks, and returns the steps to write, without acting.
+
+A task that rebalancing moves is already running. If its replacement does not fit, it simply stays:
+it is not reported as pending, and no lower-priority task is evicted for it.
+"""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -11,6 +15,8 @@ from dray.model import Epoch, ServiceKey, SlotKey
 from dray.names import IdFactory, NodeId, TaskId
 from dray.scheduler.planning.placement import PlacementResult, TaskGroup, place
 from dray.scheduler.planning.reconcile import (
+    Action,
+    ActionReason,
     CreateTask,
     ForgetTask,
     MoveTask,
@@ -21,20 +27,17 @@ from dray.scheduler.planning.reconcile import (
     reconcile,
     service_display_name,
 )
-from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
+from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.round.anonymous_volumes import (
     anonymous_volume_nodes,
     place_near_anonymous_volumes,
 )
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
-from dray.scheduler.planning.round.optional_moves import drop_unplaced_rebalancing_moves
 from dray.scheduler.planning.round.steps import AssignmentStep, build_steps, needs_node
 from dray.scheduler.planning.round.stop_first import fall_back_to_stop_first
 from dray.scheduler.planning.round.stop_gate import StopGate
 from dray.scheduler.store.core.snapshot import Snapshot
-
-__all__ = ["ROUND_STEPS_MAX", "RoundPlan", "plan_round", "with_leaving_tasks"]
 
 ROUND_STEPS_MAX: Final = 20_000  # in one round; a project with more is due again at once
 
@@ -179,3 +182,24 @@ def _limit_steps(
     rest = [step for step in steps[count:] if step.action.slot.project in gangs]
     left = frozenset(step.action.slot.project for step in steps[count:]) - gangs
     return [*steps[:count], *rest], left
+
+
+def drop_unplaced_rebalancing_moves(
+    placement: PlacementResult, actions: Iterable[Action]
+) -> PlacementResult:
+    """Return the placement without the unplaced slots and evictions of rebalancing moves.
+
+    Args:
+        placement: The result of placement.
+        actions: The actions that it was made for.
+    """
+    moving = {action.slot for action in actions if action.reason is ActionReason.REBALANCED}
+    if not moving or not placement.unplaced:
+        return placement
+    unplaced = []
+    for group in placement.unplaced:
+        slots = tuple(slot for slot in group.slots if slot not in moving)
+        if slots:
+            unplaced.append(replace(group, slots=slots))
+    evictions = tuple(eviction for eviction in placement.evictions if eviction.slot not in moving)
+    return replace(placement, unplaced=tuple(unplaced), evictions=evictions)

@@ -14,12 +14,12 @@ from typing import Final, TypeAlias
 
 from dray.model import ServiceKey, SlotKey, UpdateOrder
 from dray.scheduler.planning.placement import (
-    ClusterView,
     PlacementResult,
+    PlacementView,
     TaskGroup,
     UnplacedSlots,
     place,
-    update_cluster_view,
+    update_placement_view,
 )
 from dray.scheduler.planning.reconcile import (
     Action,
@@ -46,7 +46,7 @@ _AssignedTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]
 def fall_back_to_stop_first(
     snapshot: Snapshot,
     node_columns: ClusterViewBuilder,
-    view: ClusterView,
+    view: PlacementView,
     plan: Plan,
     groups: Sequence[TaskGroup],
     placement: PlacementResult,
@@ -125,7 +125,7 @@ def _is_unplaced_update(
 def _fits_without_old_task(
     snapshot: Snapshot,
     node_columns: ClusterViewBuilder,
-    view: ClusterView,
+    view: PlacementView,
     action: MoveTask,
     group: TaskGroup,
 ) -> bool:
@@ -133,7 +133,7 @@ def _fits_without_old_task(
     node = node_columns.node_without_tasks(snapshot, action.old_node_id, {action.old_task_id})
     if node is None:
         return False
-    result = place(update_cluster_view(view, [node]), [group])
+    result = place(update_placement_view(view, [node]), [group])
     return any(action.old_node_id in placed.node_ids for placed in result.groups)
 
 

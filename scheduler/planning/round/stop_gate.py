@@ -10,6 +10,11 @@ A task that is known not to serve skips the first; the others delay no repair, s
 could not start sooner, and it may still work or recover. A displaced task waits only for the third,
 or a budget would outrank a priority. One whose volume moves waits only for the first: that
 operation has checked the others.
+
+For an eviction, placement names the node, the service and the number of tasks. Tasks that are not
+running are chosen first, then the highest slots. They are stopped normally, with their grace
+period. A later round gives the freed capacity to the preempting slot, because placement handles
+higher priorities first; the evicted slots wait for capacity elsewhere.
 """
 
 from __future__ import annotations
@@ -24,13 +29,15 @@ from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
     AffinityTarget,
+    AttemptState,
     ServiceKey,
     ServiceSpec,
     SlotKey,
+    TaskAssignment,
     UpdateOrder,
 )
 from dray.names import NodeId, TaskId, slot_name
-from dray.scheduler.planning.placement import Eviction, UnplacedSlots, place, update_cluster_view
+from dray.scheduler.planning.placement import Eviction, UnplacedSlots, place, update_placement_view
 from dray.scheduler.planning.reconcile import (
     Action,
     ActionReason,
@@ -40,12 +47,9 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     StopTask,
 )
-from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
-from dray.scheduler.planning.round.evictions import eviction_stops
+from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.store.core.snapshot import Snapshot
-
-__all__ = ["GateDecision", "StopGate", "StopKind", "classify_stop"]
 
 _NAMED_SLOTS_MAX: Final = 3
 
@@ -214,7 +218,7 @@ class StopGate:
             return targets
         view = columns.current_view(snapshot, self._observed)
         nodes = [columns.node_without_tasks(snapshot, *item) for item in _group_by_node(moves)]
-        trial = place(update_cluster_view(view, [node for node in nodes if node]), groups)
+        trial = place(update_placement_view(view, [node for node in nodes if node]), groups)
         targets |= {placed.slot: placed.node_id for placed in trial.placed}
         targets |= {eviction.slot: eviction.node_id for eviction in trial.evictions}
         evicting = {eviction.slot.service_key for eviction in trial.evictions}
@@ -277,3 +281,34 @@ def _requires_colocation(spec: ServiceSpec) -> bool:
         rule.target is AffinityTarget.SERVICE and rule.required and not rule.anti
         for rule in spec.dray.affinities
     )
+
+
+def eviction_stops(
+    snapshot: Snapshot, observed: ObservedState, evictions: Iterable[Eviction]
+) -> list[StopTask]:
+    """Return the actions that stop displaced tasks.
+
+    Args:
+        snapshot: The snapshot of the plan.
+        observed: The reports of the plan.
+        evictions: The evictions that placement requests.
+    """
+    counts: dict[tuple[NodeId, ServiceKey], int] = defaultdict(int)
+    for eviction in evictions:
+        counts[eviction.node_id, eviction.service] += eviction.count
+    stops: list[StopTask] = []
+    for (node_id, service), count in counts.items():
+        assignment = snapshot.assignments.get(node_id)
+        tasks = [] if assignment is None else assignment.tasks
+        victims = [task for task in tasks if task.slot.service_key == service and not task.stop]
+        victims.sort(key=lambda task: (_is_running(observed, task), -task.slot.slot))
+        stops += [
+            StopTask(task.slot, task.task_id, node_id, ActionReason.DISPLACED)
+            for task in victims[:count]
+        ]
+    return stops
+
+
+def _is_running(observed: ObservedState, task: TaskAssignment) -> bool:
+    attempt = observed.attempts.get(task.task_id)
+    return attempt is not None and attempt.state is AttemptState.RUNNING

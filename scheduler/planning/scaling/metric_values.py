@@ -1,13 +1,17 @@
-"""Parses external autoscaling metrics from Prometheus responses and command output."""
+"""Parses external autoscaling metrics, and checks which Prometheus hosts may supply them.
+
+Anyone who may deploy a project chooses the address, and the leader can reach hosts that its users
+cannot.
+"""
 
 from __future__ import annotations
 
 import json
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
+from ipaddress import ip_address, ip_network
 from typing import Final
-
-__all__ = ["QUOTED_CHARS_MAX", "MetricValue", "parse_prometheus_response", "parse_queue_output"]
 
 QUOTED_CHARS_MAX: Final = 100  # of an invalid response that an error message quotes
 
@@ -57,3 +61,26 @@ def _parse_number(text: str) -> MetricValue:
     if not 0 <= value < math.inf:
         return MetricValue(problem=f"{text[:QUOTED_CHARS_MAX]!r} is not a valid number for scaling")
     return MetricValue(value)
+
+
+def is_host_allowed(host: str, allowed: Iterable[str]) -> bool:
+    """Return whether the allowlist matches a host.
+
+    Args:
+        host: A name or an address.
+        allowed: Names, addresses, ranges, `*.example.com` for all names below one, and `*` for all.
+    """
+    return any(_matches_pattern(pattern.strip().lower(), host.lower()) for pattern in allowed)
+
+
+def _matches_pattern(allowed: str, host: str) -> bool:
+    if allowed in ("*", host):
+        return bool(host)
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return allowed.startswith("*.") and host.endswith(allowed[1:])
+    try:
+        return address in ip_network(allowed, strict=False)
+    except ValueError:  # a name
+        return False

@@ -6,6 +6,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
+from dray.scheduler.planning.reconcile.dependencies import WAIT_PREFIX
+
 from dray.model import (
     JOB_KINDS,
     ONLY_BY_HAND,
@@ -17,7 +19,6 @@ from dray.model import (
     ServiceRecord,
 )
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.limits.dependencies import WAIT_PREFIX
 from dray.scheduler.planning.reconcile.run_progress import START_GRACE_S, is_run_outdated
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.snapshot import Snapshot

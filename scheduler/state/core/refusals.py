@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.scheduler.planning.placement import ClusterView, RefusalReason, TaskGroup
+from dray.scheduler.planning.placement import PlacementView, RefusalReason, TaskGroup
 from dray.scheduler.planning.placement.columns.request import TaskRequest
-from dray.scheduler.planning.placement.constraints.conditions import (
+from dray.scheduler.planning.placement.conditions import (
     placement_condition_masks,
     refusal_reason_for_resource,
 )
@@ -22,7 +22,7 @@ MIB: Final = 1024**2
 _REASONS_MEASURED_IN_BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 
 
-def node_refusals(view: ClusterView, group: TaskGroup) -> tuple[NodeRefusal, ...]:
+def node_refusals(view: PlacementView, group: TaskGroup) -> tuple[NodeRefusal, ...]:
     """Return all refusal reasons of each node, the node with the fewest first."""
     placement_state = PlacementState(view, [group])
     ask = placement_state.request_for(group)

@@ -14,7 +14,7 @@ from dray.model import (
     NodeRecord,
     ServiceSpec,
 )
-from dray.scheduler.planning.placement.constraints.eligibility import ineligibility_reason
+from dray.scheduler.planning.placement.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile import NodeObservation
 
 CRASH_LOOP_WARNING = "it keeps crashing"

@@ -21,7 +21,7 @@ from dray.model import (
     ServiceRevision,
     VolumeLoss,
 )
-from dray.scheduler.planning.reconcile.rollback_target import with_safe_rollback_target
+from dray.scheduler.planning.reconcile.updates import with_safe_rollback_target
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict

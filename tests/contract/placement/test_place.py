@@ -30,7 +30,7 @@ from dray.scheduler.planning.placement import (
     PlacementResult,
     RefusalReason,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
 )
 from tests.builders import (
@@ -50,7 +50,7 @@ HUGE = 2**63 - 1  # the largest amount that the file format takes
 
 def placed_by(nodes: list[PlacementNode], *groups: TaskGroup) -> tuple[list[str], PlacementResult]:
     """Return the names of the chosen nodes in order, and the result, after the oracle saw it."""
-    result = place(build_cluster_view(nodes), groups)
+    result = place(build_placement_view(nodes), groups)
     oracle.check(nodes, groups, result)
     names = {node.node_id: node.name for node in nodes}
     return [names[placed.node_id] for placed in result.placed], result
@@ -65,14 +65,14 @@ def with_service(**changes: object) -> ServiceSpec:
 def test_nothing_asked_is_nothing_answered() -> None:
     """No groups, and a group without slots, give an empty result."""
     nodes = [a_placement_node()]
-    assert place(build_cluster_view(nodes), ()) == PlacementResult()
-    nothing = place(build_cluster_view(nodes), (a_group(slots=0),))
+    assert place(build_placement_view(nodes), ()) == PlacementResult()
+    nothing = place(build_placement_view(nodes), (a_group(slots=0),))
     assert (nothing.placed, nothing.unplaced) == ((), ())
 
 
 def test_a_cluster_without_nodes_refuses_everything() -> None:
     """With no nodes every slot is unplaced, and no node is counted."""
-    result = place(build_cluster_view([]), (a_group(slots=2), a_group(a_service("db"))))
+    result = place(build_placement_view([]), (a_group(slots=2), a_group(a_service("db"))))
     assert result.placed == ()
     assert [each.slots for each in result.unplaced] == [
         (a_slot(1), a_slot(2)),
@@ -107,8 +107,8 @@ def test_equal_nodes_are_taken_by_id_whatever_their_order() -> None:
     nodes = [a_placement_node(number) for number in (3, 1, 2)]
     assert placed_by(nodes, a_group())[0] == ["n1"]
     groups = (a_group(slots=4), a_group(a_service("db"), slots=2))
-    assert place(build_cluster_view(nodes), groups) == place(
-        build_cluster_view(nodes[::-1]), groups
+    assert place(build_placement_view(nodes), groups) == place(
+        build_placement_view(nodes[::-1]), groups
     )
 
 
@@ -469,8 +469,8 @@ def test_reasons_come_most_frequent_first() -> None:
 
 def test_the_cluster_is_not_changed() -> None:
     """Placing leaves every column of the view as it was, so that a result can be thrown away."""
-    view = build_cluster_view([a_placement_node(1, running=(a_share(),)), a_placement_node(2)])
-    before = build_cluster_view(view.nodes)
+    view = build_placement_view([a_placement_node(1, running=(a_share(),)), a_placement_node(2)])
+    before = build_placement_view(view.nodes)
     place(view, (a_group(slots=3), a_group(a_service("db"), slots=2)))
     assert view.nodes == before.nodes
     assert view.replica_counts == before.replica_counts

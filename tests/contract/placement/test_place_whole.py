@@ -32,7 +32,7 @@ from dray.scheduler.planning.placement import (
     RefusalReason,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
 )
 from tests.builders import (
@@ -53,7 +53,7 @@ def placed(nodes: list[PlacementNode], *groups: TaskGroup) -> dict[str, list[str
 
     Services without any task are absent.
     """
-    result = place(build_cluster_view(nodes), groups)
+    result = place(build_placement_view(nodes), groups)
     oracle.check(nodes, groups, result)
     names = {node.node_id: node.name for node in nodes}
     found: dict[str, list[str]] = {}
@@ -64,7 +64,7 @@ def placed(nodes: list[PlacementNode], *groups: TaskGroup) -> dict[str, list[str
 
 def refusals(nodes: list[PlacementNode], group: TaskGroup) -> dict[RefusalReason, int]:
     """Return how many nodes refused the first slots that have none, by reason."""
-    result = place(build_cluster_view(nodes), (group,))
+    result = place(build_placement_view(nodes), (group,))
     oracle.check(nodes, (group,), result)
     return {count.reason: count.nodes for count in result.unplaced[0].refusals}
 
@@ -99,7 +99,7 @@ def test_whole_gpus_are_given_out_once() -> None:
     """Two devices take two tasks; the third is refused, and each device is named once."""
     nodes = [gpu_node(1, "T4", "T4")]
     group = a_group(with_gpu("web", GpuRequest()), 3)
-    result = place(build_cluster_view(nodes), (group,))
+    result = place(build_placement_view(nodes), (group,))
     oracle.check(nodes, (group,), result)
     assert [each.gpu_ids for each in result.placed] == [("g0",), ("g1",)]
     assert refusals(nodes, group) == {RefusalReason.GPU: 1}
@@ -108,7 +108,7 @@ def test_whole_gpus_are_given_out_once() -> None:
 def test_shares_fill_one_gpu_before_the_next() -> None:
     """Shares of 0.4 go two to a device, and the device that was begun is filled first."""
     group = a_group(with_gpu("web", GpuRequest(1, 400)), 3)
-    result = place(build_cluster_view([gpu_node(1, "T4", "T4")]), (group,))
+    result = place(build_placement_view([gpu_node(1, "T4", "T4")]), (group,))
     assert [each.gpu_ids for each in result.placed] == [("g0",), ("g0",), ("g1",)]
 
 
@@ -116,7 +116,7 @@ def test_a_model_that_is_asked_for_is_given() -> None:
     """Only devices of the model count, also on nodes with several models."""
     nodes = [gpu_node(1, "T4"), gpu_node(2, "T4", "A100")]
     group = a_group(with_gpu("web", GpuRequest(models=("A100",))), 2)
-    result = place(build_cluster_view(nodes), (group,))
+    result = place(build_placement_view(nodes), (group,))
     oracle.check(nodes, (group,), result)
     assert [each.gpu_ids for each in result.placed] == [("g1",)]
 
@@ -128,7 +128,7 @@ def test_devices_that_run_tasks_are_taken() -> None:
     group = a_group(with_gpu("web", GpuRequest()))
     assert refusals([gpu_node(1, "T4", "T4", running=(told,))], group) == {RefusalReason.GPU: 1}
     untold = replace(told, gpu_ids=())
-    result = place(build_cluster_view([gpu_node(1, "T4", "T4", running=(untold,))]), (group,))
+    result = place(build_placement_view([gpu_node(1, "T4", "T4", running=(untold,))]), (group,))
     assert [each.gpu_ids for each in result.placed] == [("g1",)]
 
 
@@ -332,10 +332,10 @@ def test_classes_of_nodes_reserve_and_overcommit() -> None:
     )
     nodes = [a_placement_node(1, cpus=4, memory_gib=3, labels={"class": "batch"})]
     spec = a_service(reservations=reserving(cpus=1))
-    result = place(build_cluster_view(nodes, rules), [a_group(spec, 7)])
+    result = place(build_placement_view(nodes, rules), [a_group(spec, 7)])
     assert len(result.placed) == 6
     heavy = a_service(reservations=reserving(memory_gib=1))
-    assert len(place(build_cluster_view(nodes, rules), [a_group(heavy, 3)]).placed) == 2
+    assert len(place(build_placement_view(nodes, rules), [a_group(heavy, 3)]).placed) == 2
 
 
 def test_a_gang_is_placed_whole_or_not_at_all() -> None:
@@ -345,7 +345,7 @@ def test_a_gang_is_placed_whole_or_not_at_all() -> None:
     second = replace(a_group(a_service("b", reservations=reserving(cpus=2))), gang_name="shop")
     other = a_group(a_service("c", reservations=reserving(cpus=4)))
     assert placed(nodes, first, second, other) == {"c": ["n1"]}
-    result = place(build_cluster_view(nodes), [first, second])
+    result = place(build_placement_view(nodes), [first, second])
     reasons = [[count.reason for count in each.refusals] for each in result.unplaced]
     assert reasons == [[RefusalReason.GANG], [RefusalReason.GANG]]
     assert placed(nodes, second) == {"b": ["n1"]}

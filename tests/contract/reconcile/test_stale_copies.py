@@ -27,7 +27,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     with_copy_generation,
 )
 from dray.scheduler.planning.reconcile.data.volumes import VOLUME_LOSS_GRACE_S
-from dray.scheduler.planning.round.volume_events import volume_events
+from dray.scheduler.planning.round.service_events import volume_events
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import NodeVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey

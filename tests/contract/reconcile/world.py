@@ -35,7 +35,7 @@ from dray.scheduler.planning.placement import (
     PlacementNode,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
 )
 from dray.scheduler.planning.reconcile import (
@@ -314,7 +314,7 @@ class World:
 
         Worlds start within their capacity.
         """
-        view = build_cluster_view([self._placement_node(number) for number in self.capacities])
+        view = build_placement_view([self._placement_node(number) for number in self.capacities])
         assert (view.free >= 0).all(), f"over-committed: {view.free.tolist()}"
 
     def _state(self) -> object:
@@ -371,7 +371,7 @@ class World:
             for first, *others in alike.values()
         )
         nodes = [self._placement_node(number) for number in self.capacities]
-        result = place(build_cluster_view(nodes), groups)
+        result = place(build_placement_view(nodes), groups)
         oracle.check(nodes, groups, result)
         return {placed.slot: self._number(placed.node_id) for placed in result.placed}
 

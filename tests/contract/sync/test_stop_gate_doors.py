@@ -10,7 +10,8 @@ import pytest
 from dray.cli.ui.apply_changes import apply_change
 from dray.cli.ui.core.changes import RevertService
 from dray.model import Availability, Health
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
+from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.round.events import pending_reasons_and_events, task_action_events
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round

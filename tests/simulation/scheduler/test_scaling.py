@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.model import Autoscale, ServiceExtensions, ServiceKey
-from dray.scheduler.planning.scaling import SCALE_DOWN_WINDOW_S
+from dray.scheduler.planning.scaling.replicas import SCALE_DOWN_WINDOW_S
 from dray.scheduler.store.core.keys import scaling_key
 from dray.scheduler.store.core.records import ScalingVerdict
 from tests.builders import a_service, reserving

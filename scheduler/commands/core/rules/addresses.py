@@ -22,10 +22,7 @@ from dray.model import (
     ServiceRecord,
     ServiceSpec,
 )
-from dray.scheduler.planning.reconcile.limits.addresses import (
-    needed_static_addresses,
-    static_addresses,
-)
+from dray.scheduler.planning.reconcile.task_limits import needed_static_addresses, static_addresses
 from dray.scheduler.store.core.snapshot import Snapshot
 
 __all__ = ["allocate_vip", "check_static_addresses", "has_vip", "static_address_claims"]

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from dray.errors import FailedPrecondition
 from dray.model import ProjectSpec, ServiceModeKind, ServiceRecord, ServiceSpec
-from dray.scheduler.planning.scaling import SCALE_DOWN_WINDOW_S
+from dray.scheduler.planning.scaling.replicas import SCALE_DOWN_WINDOW_S
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from dray.errors import PermissionDenied
 from dray.scheduler.access.core.permissions import may_change
 from dray.scheduler.features.sync.core.remote import Transport, parse_remote
-from dray.scheduler.planning.scaling.host_allowlist import is_host_allowed
+from dray.scheduler.planning.scaling.metric_values import is_host_allowed
 from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User

@@ -8,10 +8,7 @@ from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.features.volumes.core.operations import check_editable
-from dray.scheduler.planning.placement.constraints.eligibility import (
-    ineligibility_reason,
-    may_be_eligible,
-)
+from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     pin_volume_to_node,

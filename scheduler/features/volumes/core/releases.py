@@ -20,8 +20,8 @@ from dray.scheduler.features.volumes.core.operations import Kind, begin
 from dray.scheduler.features.volumes.core.promotion import PROMOTIONS_MAX
 from dray.scheduler.features.volumes.core.snapshots import RELEASE_PREFIX, find_in_report
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
-from dray.scheduler.planning.reconcile.data.reverts import is_task_undone, waits_for_reverted_data
 from dray.scheduler.planning.reconcile.data.users import list_tasks
+from dray.scheduler.planning.reconcile.stale_guard import is_task_undone, waits_for_reverted_data
 from dray.scheduler.planning.replication.groups import VolumeGroup, lineage_of, list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.lookup import services_of

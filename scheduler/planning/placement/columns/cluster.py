@@ -1,4 +1,4 @@
-"""Builds and incrementally updates `ClusterView`: node resources as numpy columns for placement."""
+"""Builds and incrementally updates `PlacementView`: node resources as numpy columns for placement."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.attributes import NodeAttributes
-from dray.scheduler.planning.placement.columns.view_cache import ViewCache
+from dray.scheduler.planning.placement.columns.cache import NodeAttributes, ViewCache
 from dray.scheduler.planning.placement.node import (
     BUILTIN_RESOURCE_NAMES,
     HostPortRange,
@@ -34,12 +33,12 @@ from dray.scheduler.planning.placement.node import (
 
 __all__ = [
     "UNLIMITED",
-    "ClusterView",
+    "PlacementView",
     "TaskCountsByNode",
-    "build_cluster_view",
+    "build_placement_view",
     "reservation_row",
     "subtract_demand",
-    "update_cluster_view",
+    "update_placement_view",
 ]
 
 UNLIMITED: Final = 2**63 - 1  # the largest signed 64-bit integer
@@ -56,8 +55,8 @@ TaskCountsByNode: TypeAlias = Mapping[NodeId, int]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class ClusterView:
-    """An immutable view of the cluster; `update_cluster_view` returns an updated one.
+class PlacementView:
+    """An immutable view of the cluster; `update_placement_view` returns an updated one.
 
     Attributes:
         nodes: The nodes, sorted by id; row i of every column is `nodes[i]`.
@@ -123,9 +122,9 @@ def reservation_row(
     return np.array(resource_amounts_of_kind(task_kind_of(reservations), resources), dtype=np.int64)
 
 
-def build_cluster_view(
+def build_placement_view(
     nodes: Sequence[PlacementNode], rules: PlacementRules | None = None
-) -> ClusterView:
+) -> PlacementView:
     """Return the columns of these nodes, sorted by node id; no two have the same id."""
     rules = rules or PlacementRules()
     ordered = tuple(sorted(nodes, key=lambda node: node.node_id))
@@ -140,7 +139,7 @@ def build_cluster_view(
     for node in ordered:
         totals.add_tasks(node.node_id, node.running_tasks, 1)
     held = NodeRows(ordered)
-    return ClusterView(
+    return PlacementView(
         held,
         rules,
         rows,
@@ -161,9 +160,9 @@ def build_cluster_view(
     )
 
 
-def update_cluster_view(
-    view: ClusterView, changed: Iterable[PlacementNode], removed: Iterable[NodeId] = ()
-) -> ClusterView:
+def update_placement_view(
+    view: PlacementView, changed: Iterable[PlacementNode], removed: Iterable[NodeId] = ()
+) -> PlacementView:
     """Return the next view, with some nodes changed, at a cost that grows with the changes.
 
     Columns computed for the other nodes are kept. New nodes, removed nodes, and hardware that has
@@ -182,7 +181,7 @@ def update_cluster_view(
         or not _has_columns_for(view, updated.values())
     ):
         kept = {node.node_id: node for node in view.nodes if node.node_id not in removed_ids}
-        return build_cluster_view(list({**kept, **updated}.values()), view.rules)
+        return build_placement_view(list({**kept, **updated}.values()), view.rules)
     change = _compute_delta(view, updated)
     cache, position = ViewCache(), 0
     drift = view.tasks_changed_since_cached + change.changed_task_count
@@ -197,7 +196,7 @@ def update_cluster_view(
     recomputed = [change.nodes[row] for row in change.rows_to_recompute]
     capacity, free, gpu_free, gpu_model = _recompute_rows(view, change.free, recomputed)
     totals = change.totals
-    return ClusterView(
+    return PlacementView(
         change.nodes,
         view.rules,
         view.row_by_node_id,
@@ -245,7 +244,7 @@ class _ViewDelta:
     has_same_attributes: bool
 
 
-def _compute_delta(view: ClusterView, updated: Mapping[NodeId, PlacementNode]) -> _ViewDelta:
+def _compute_delta(view: PlacementView, updated: Mapping[NodeId, PlacementNode]) -> _ViewDelta:
     """Return the difference that changed nodes make to a view."""
     changed = {view.row_by_node_id[node_id]: node for node_id, node in updated.items()}
     rows = sorted(changed)
@@ -340,7 +339,7 @@ def _adjust_free_capacity(
 
 
 def _recompute_rows(
-    view: ClusterView, free: NDArray[np.int64], nodes: list[PlacementNode]
+    view: PlacementView, free: NDArray[np.int64], nodes: list[PlacementNode]
 ) -> tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.int64], NDArray[np.int64]]:
     """Return capacity, free, gpu_free and gpu_model with the rows of some nodes computed again.
 
@@ -387,7 +386,7 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
     )
 
 
-def _has_columns_for(view: ClusterView, nodes: Iterable[PlacementNode]) -> bool:
+def _has_columns_for(view: PlacementView, nodes: Iterable[PlacementNode]) -> bool:
     """Return whether the view has columns for all hardware of these nodes."""
     for node in nodes:
         if not {resource.kind for resource in node.capacity.generic} <= set(view.resource_names):
@@ -400,7 +399,7 @@ def _has_columns_for(view: ClusterView, nodes: Iterable[PlacementNode]) -> bool:
 
 
 class _ResourceColumns:
-    """The columns of some nodes, in their order: see `ClusterView`."""
+    """The columns of some nodes, in their order: see `PlacementView`."""
 
     def __init__(
         self,

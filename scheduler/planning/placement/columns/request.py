@@ -19,20 +19,10 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.cluster import ClusterView, reservation_row
-from dray.scheduler.planning.placement.constraints.eligibility import attribute_reader
+from dray.scheduler.planning.placement.columns.cluster import PlacementView, reservation_row
+from dray.scheduler.planning.placement.eligibility import attribute_reader
 from dray.scheduler.planning.placement.node import HostPortRange, host_ports, task_kind_of
 from dray.scheduler.planning.placement.result import RefusalReason
-from dray.scheduler.planning.placement.score import TaskDemand
-
-__all__ = [
-    "GPU_MODELS_MAX",
-    "ColocationGroup",
-    "TaskGroup",
-    "TaskRequest",
-    "build_request",
-    "gpu_demand",
-]
 
 GPU_MODELS_MAX: Final = 62
 """GPU models that the score distinguishes; further ones count as the last."""
@@ -123,7 +113,7 @@ class TaskRequest:
 
 
 def build_request(
-    view: ClusterView, spec: ServiceSpec, project_policy: PackingPolicy
+    view: PlacementView, spec: ServiceSpec, project_policy: PackingPolicy
 ) -> TaskRequest:
     """Return the requests of a service's tasks."""
     reservations = spec.task.reservations
@@ -190,7 +180,7 @@ def _affinity_rules(spec: ServiceSpec) -> tuple[Affinity, ...]:
     return (*spec.dray.affinities, *lenders)
 
 
-def _unsatisfiable_reasons(view: ClusterView, spec: ServiceSpec) -> tuple[RefusalReason, ...]:
+def _unsatisfiable_reasons(view: PlacementView, spec: ServiceSpec) -> tuple[RefusalReason, ...]:
     """Return the reasons for requests that no node of this cluster can meet.
 
     They are refused everywhere, never ignored.
@@ -209,3 +199,20 @@ def _unsatisfiable_reasons(view: ClusterView, spec: ServiceSpec) -> tuple[Refusa
         RefusalReason.GENERIC_RESOURCE: not generic <= set(view.resource_names),
     }
     return tuple(reason for reason, is_refused in applies.items() if is_refused)
+
+
+@dataclass(frozen=True, slots=True)
+class TaskDemand:
+    """The amounts that one task of a kind takes.
+
+    Attributes:
+        amounts: int64[n_resources], in the units of the columns.
+        gpu_count: GPUs; 0 means none.
+        gpu_millis: Of each of them: 1,000 is a whole one; less only where `gpu_count` is 1.
+        gpu_models: Bit i is set where model i will do; -1: any.
+    """
+
+    amounts: NDArray[np.int64]
+    gpu_count: int = 0
+    gpu_millis: int = 0
+    gpu_models: int = -1

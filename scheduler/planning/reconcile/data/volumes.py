@@ -36,7 +36,7 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
-from dray.scheduler.planning.placement.constraints.eligibility import is_eligible, may_be_eligible
+from dray.scheduler.planning.placement.eligibility import is_eligible, may_be_eligible
 from dray.scheduler.planning.reconcile.actions import StatusNote, StoreVerdict, VerdictChange
 from dray.scheduler.planning.reconcile.data.copies import (
     RECOVER_COMMAND,

@@ -2,11 +2,17 @@
 
 A `PlanningContext` holds the snapshot, the node reports, the time, and an index of the assigned
 tasks. It makes no decisions, and a query never answers yes when the state is unknown.
+
+`planning/rebalance` chooses and stores the moves. Here each named task leaves its node as in a
+drain, within the same disruption budget, for the move's target node. If its replacement does not
+run, the replacement is stopped instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
 
 from dray.cluster.node_messages import GRANT_S
 from dray.model import (
@@ -20,26 +26,38 @@ from dray.model import (
     ServiceKey,
     ServiceRecord,
     ServiceRevision,
+    SlotKey,
 )
 from dray.names import IdFactory, NodeId, TaskId
-from dray.scheduler.planning.reconcile.damage import find_corrupt_records
-from dray.scheduler.planning.reconcile.data.network_data import NetworkFileSystems
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import is_node_schedulable
+from dray.scheduler.planning.reconcile.actions import ActionReason, ImageNeed
+from dray.scheduler.planning.reconcile.damage import find_corrupt_records, has_corrupt_assignment
 from dray.scheduler.planning.reconcile.inputs.observed import (
-    ImageNeed,
+    NetworkFileSystems,
     NodeObservation,
     ObservedState,
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
-from dray.scheduler.planning.reconcile.moves import leaving_tasks
+from dray.scheduler.store.core.records import MovesRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-
-__all__ = ["SINGLETON_FAILOVER_WAIT_S", "AssignedTask", "PlanningContext"]
 
 SINGLETON_FAILOVER_WAIT_S = (
     GRANT_S + 2.0
 )  # the minimum wait for a singleton; 2 s allow for clock drift
 ENGINE_UNRESPONSIVE_GRACE_S = 10.0  # a restart of the Docker Engine takes less
+
+_REASON_BY_CONDITION: Final = {
+    NodeCondition.ISOLATED: "no other node can reach it",
+    NodeCondition.UNREACHABLE: "the leader cannot reach it",
+    NodeCondition.STALLED: "it does not respond",
+    NodeCondition.AGENT_DOWN: "its dray daemon is not running",
+    NodeCondition.DOWN: "it is down",
+    NodeCondition.UNKNOWN: "it is not connected to the leader",
+}
+_REASON_BY_BLOCKING_FAULT: Final = {
+    FaultKind.DISK_FULL: "its disk is full",
+    FaultKind.INODES_LOW: "its disk is running out of inodes",
+    FaultKind.DOCKER_AWAY: "its Docker Engine does not respond",
+}
 
 
 class PlanningContext:
@@ -272,3 +290,70 @@ class PlanningContext:
         is_job = record.spec.mode.kind in JOB_KINDS
         rule = record.spec.task.restart
         return is_job or not has_exited or not rule.always_restarts(is_success=is_success)
+
+
+@dataclass(frozen=True, slots=True)
+class TaskDeparture:
+    """Why a task leaves its node, and where its successor goes; None: it gets none."""
+
+    reason: ActionReason
+    to_node: NodeId | None = None
+
+
+def moving_slots(moves: MovesRecord | None) -> list[SlotKey]:
+    """Return the slots whose tasks are being moved."""
+    return [move.slot for move in moves.run.moves] if moves and moves.run else []
+
+
+def leaving_tasks(
+    moves: MovesRecord | None,
+    held: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]],
+    has_ended: Callable[[AssignedTask], bool],
+) -> dict[TaskId, TaskDeparture]:
+    """Return the tasks that leave their nodes.
+
+    Args:
+        moves: The moves as stored, or None.
+        held: The assigned tasks.
+        has_ended: Returns whether a task is over.
+    """
+    leaving: dict[TaskId, TaskDeparture] = {}
+    for move in moves.run.moves if moves and moves.run else ():
+        if move.is_with_data:
+            continue
+        items = held.get(move.slot.service_key, {}).get(move.slot.slot, ())
+        live = [item for item in items if not item.task.stop]
+        if not any(item.task.task_id == move.task_id and not has_ended(item) for item in live):
+            continue
+        if move.is_given_up:
+            others = (item.task.task_id for item in live if item.task.task_id != move.task_id)
+            leaving.update(dict.fromkeys(others, TaskDeparture(ActionReason.MOVE_FAILED)))
+        else:
+            leaving[move.task_id] = TaskDeparture(ActionReason.REBALANCED, move.to_node)
+    return leaving
+
+
+def is_node_schedulable(snapshot: Snapshot, observed: ObservedState, node_id: NodeId) -> bool:
+    """Return whether a node may get new tasks, by its condition, availability and faults."""
+    record = snapshot.nodes.get(node_id)
+    is_active = record is not None and record.availability is Availability.ACTIVE
+    return is_active and not not_ready_reason(snapshot, observed, node_id)
+
+
+def not_ready_reason(snapshot: Snapshot, observed: ObservedState, node_id: NodeId) -> str:
+    """Return why a node could not take new tasks even if it were active; empty: it could."""
+    node = observed.nodes.get(node_id)
+    if node is None:
+        return _REASON_BY_CONDITION[NodeCondition.UNKNOWN]
+    if node.condition is not NodeCondition.READY:
+        return _REASON_BY_CONDITION[node.condition]
+    if node.is_leaving:
+        return "it is leaving the cluster"
+    if node.unreadable_report_error:
+        return "the leader cannot read its reports"
+    if has_corrupt_assignment(snapshot, node_id):
+        return "its stored assignment cannot be read"
+    for fault in node.faults:
+        if reason := _REASON_BY_BLOCKING_FAULT.get(fault.kind):
+            return reason
+    return ""

@@ -12,7 +12,7 @@ from dray.errors import NotFound, PermissionDenied, ResourceExhausted, Unavailab
 from dray.model import ImagePin
 from dray.scheduler.leader.successor_images import SuccessorImages
 from dray.scheduler.planning.reconcile import ObservedState
-from dray.scheduler.planning.reconcile.inputs.observed import ImageNeed
+from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.views import ImageInfo
 from tests.builders import a_key, a_node, a_record, a_service, a_snapshot, node_id

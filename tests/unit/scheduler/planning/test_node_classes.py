@@ -8,7 +8,7 @@ from dray.daemon.settings import DaemonSettings
 from dray.errors import InvalidRequest
 from dray.model import NodeCapacity, ResourceReservations
 from dray.scheduler.planning.node_classes import parse_node_classes
-from dray.scheduler.planning.placement import NodeClass, PlacementRules, build_cluster_view, place
+from dray.scheduler.planning.placement import NodeClass, PlacementRules, build_placement_view, place
 from dray.scheduler.settings import SchedulerSettings
 from tests.builders import GIB, a_group, a_placement_node, a_service, reserving
 
@@ -64,7 +64,7 @@ def test_a_class_gives_out_more_than_it_has() -> None:
         a_placement_node(2, capacity=NodeCapacity(4000, 64 * GIB)),
     ]
     spec = a_service(reservations=reserving(cpus=1, memory_gib=1))
-    result = place(build_cluster_view(nodes, rules), [a_group(spec, 20)])
+    result = place(build_placement_view(nodes, rules), [a_group(spec, 20)])
     counts = [sum(p.node_id == node.node_id for p in result.placed) for node in nodes]
     assert counts == [7, 4]
     assert len(result.unplaced[0].slots) == 9

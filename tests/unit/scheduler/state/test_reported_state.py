@@ -41,8 +41,8 @@ from dray.scheduler.planning.reconcile import (
     TaskIndex,
     reconcile,
 )
-from dray.scheduler.planning.round.failure_events import TaskFailureEvents
 from dray.scheduler.planning.round.replaced_tasks import HISTORY_PER_SLOT_MAX, ReplacedTasks
+from dray.scheduler.planning.round.service_events import TaskFailureEvents
 from dray.scheduler.planning.round.steps import AssignmentStep, RemoveTaskEdit, StopTaskEdit
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState

@@ -15,7 +15,7 @@ from dray.model import NodeCapacity, NodeCondition, ProjectSpec, ServiceSpec, Ta
 from dray.names import NodeId
 from dray.node.runtime.docker.core.create_request import CreateBody, build_create_body
 from dray.node.runtime.interface import ContainerIdentity, ContainerRequest
-from dray.scheduler.planning.placement import build_cluster_view, place
+from dray.scheduler.planning.placement import build_placement_view, place
 from dray.scheduler.planning.reconcile import CreateTask, NodeObservation, ObservedState, reconcile
 from tests.builders import (
     CLUSTER_ID,
@@ -235,7 +235,7 @@ _NODES: Final = (
 def _places(service: dict[str, Any], **top: object) -> list[NodeId]:
     """Return the nodes of a service's replicas, in the order of slots."""
     spec = _spec(service, **top)
-    cluster = build_cluster_view(_NODES)
+    cluster = build_placement_view(_NODES)
     result = place(cluster, (a_group(spec, spec.mode.replicas),))
     return [each.node_id for each in result.placed]
 

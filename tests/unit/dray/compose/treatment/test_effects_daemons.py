@@ -13,7 +13,7 @@ import pytest
 from dray.compose.project import ConversionResult
 from dray.model import NodeCapacity, NodeCondition, ServiceSpec
 from dray.model.resources import GenericResource, Gpu
-from dray.scheduler.planning.placement import build_cluster_view, place
+from dray.scheduler.planning.placement import build_placement_view, place
 from dray.scheduler.planning.reconcile import CreateTask, NodeObservation, ObservedState, reconcile
 from tests.builders import (
     GIB,
@@ -504,7 +504,7 @@ _NODES: Final = (
 )
 def test_a_key_of_placement_decides_where(service: dict[str, Any], number: int | None) -> None:
     """Devices, generic resources and affinities leave one node, or none."""
-    result = place(build_cluster_view(_NODES), (a_group(_spec(service), 1),))
+    result = place(build_placement_view(_NODES), (a_group(_spec(service), 1),))
     placed = [each.node_id for each in result.placed]
     assert placed == ([] if number is None else [node_id(number)])
 

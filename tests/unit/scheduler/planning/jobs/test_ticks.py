@@ -7,8 +7,7 @@ import random
 import pytest
 
 from dray.model import MissedTicks, Overlap
-from dray.scheduler.planning.jobs.schedule import Schedule
-from dray.scheduler.planning.jobs.ticks import SchedulePolicy, TickState, advance_ticks
+from dray.scheduler.planning.jobs.schedule import Schedule, SchedulePolicy, TickState, advance_ticks
 
 MINUTES = SchedulePolicy(Schedule.parse("* * * * *"))
 START = TickState(600.0)

@@ -33,7 +33,7 @@ from dray.scheduler.planning.placement import (
     ResourceShortage,
     TaskGroup,
     UnplacedSlots,
-    build_cluster_view,
+    build_placement_view,
     place,
 )
 from tests.builders import (
@@ -51,7 +51,7 @@ from tests.builders import (
 
 def refused(nodes: list[PlacementNode], group: TaskGroup) -> UnplacedSlots:
     """Return the one refusal."""
-    return place(build_cluster_view(nodes), [group]).unplaced[0]
+    return place(build_placement_view(nodes), [group]).unplaced[0]
 
 
 def test_the_nearest_node_and_the_change_that_fits(check_text) -> None:
@@ -64,7 +64,7 @@ def test_the_nearest_node_and_the_change_that_fits(check_text) -> None:
     assert found.closest_node.node_id == node_id(2)
     assert found.closest_node.shortages == (ResourceShortage(RefusalReason.CPU, 3500, 3000),)
     asked = replace(group, spec=a_service(reservations=reserving(cpus=3, memory_gib=1)))
-    assert len(place(build_cluster_view(nodes), [asked]).placed) == 1
+    assert len(place(build_placement_view(nodes), [asked]).placed) == 1
 
 
 CASES = {
@@ -263,7 +263,7 @@ def test_a_gang_that_is_given_up_is_explained() -> None:
         replace(a_group(a_service("a", reservations=reserving(cpus=2))), gang_name="shop"),
         replace(a_group(a_service("b", reservations=reserving(cpus=8))), gang_name="shop"),
     ]
-    first, second = place(build_cluster_view([a_placement_node(1)]), groups).unplaced
+    first, second = place(build_placement_view([a_placement_node(1)]), groups).unplaced
     assert "x-dray.gang" in first.explanation
     assert "4 CPUs free (needs 8)" in second.explanation
 

@@ -23,14 +23,14 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.planning.placement import (
-    ClusterView,
     PlacementNode,
+    PlacementView,
     Placer,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
-    update_cluster_view,
+    update_placement_view,
 )
 from dray.scheduler.planning.placement.fill import EXAMINED_ROWS_MIN
 from tests.builders import (
@@ -68,7 +68,7 @@ def a_node(number: int, counts: tuple[int, ...], *, accepts_new: bool = True) ->
     return a_placement_node(number, capacity=capacity, accepts_new=accepts_new, running=shares)
 
 
-def assert_same(view: ClusterView, other: ClusterView) -> None:
+def assert_same(view: PlacementView, other: PlacementView) -> None:
     """Assert that two views say the same."""
     assert view.nodes == other.nodes
     for name in ("capacity", "free", "gpu_free", "gpu_model", "accepts_new"):
@@ -94,7 +94,7 @@ def test_a_folded_view_says_what_a_new_one_says(
 ) -> None:
     """Whatever changes, appears and goes: columns, sums and a placement are those of a new view."""
     nodes = {number: a_node(number, (number % 3,)) for number in range(1, 9)}
-    view = build_cluster_view(list(nodes.values()))
+    view = build_placement_view(list(nodes.values()))
     for changed in rounds:
         gone = {n for n, _, _, is_gone in changed if is_gone and n in nodes}
         kept = [(n, counts, ok) for n, counts, ok, _ in changed if n not in gone]
@@ -102,27 +102,27 @@ def test_a_folded_view_says_what_a_new_one_says(
         nodes = {n: node for n, node in {**nodes, **now}.items() if n not in gone}
         before = view.free.copy()
         old = view
-        view = update_cluster_view(view, now.values(), [node_id(n) for n in gone])
+        view = update_placement_view(view, now.values(), [node_id(n) for n in gone])
         assert np.array_equal(old.free, before)
-        assert_same(view, build_cluster_view(list(nodes.values())))
+        assert_same(view, build_placement_view(list(nodes.values())))
         groups = [a_group(spec, 2) for spec in SPECS]
-        fresh = build_cluster_view(list(nodes.values()))
+        fresh = build_placement_view(list(nodes.values()))
         assert place(view, groups).placed == place(fresh, groups).placed
 
 
 def test_small_rounds_keep_what_was_computed() -> None:
     """With much running, a round by the kept ranks places as one that has kept nothing."""
     nodes = [a_node(number, (2, 2)) for number in range(1, 40)]
-    view = build_cluster_view(nodes)
+    view = build_placement_view(nodes)
     followed = 0
     for number in range(1, 30):
         place(view, [a_group(SPECS[number % 4])])
         assert view.cache.task_requests
-        view = update_cluster_view(view, [a_node(number, (3, 1))])
+        view = update_placement_view(view, [a_node(number, (3, 1))])
         nodes[number - 1] = view.nodes[number - 1]
         followed += view.cache_position > 0
         groups = [a_group(spec) for spec in SPECS]
-        alone = update_cluster_view(build_cluster_view(nodes), [])
+        alone = update_placement_view(build_placement_view(nodes), [])
         alone.cache.scoring = view.cache.scoring  # the mix is that of the lineage's beginning
         assert place(view, groups).placed == place(alone, groups).placed
     assert followed > 20  # a lineage ends when much has changed
@@ -130,12 +130,12 @@ def test_small_rounds_keep_what_was_computed() -> None:
 
 def test_two_views_can_follow_one() -> None:
     """Of two views folded from one, each keeps its own columns."""
-    view = build_cluster_view([a_node(number, (2, 2)) for number in range(1, 40)])
+    view = build_placement_view([a_node(number, (2, 2)) for number in range(1, 40)])
     place(view, [a_group(SPECS[0])])
-    first = update_cluster_view(view, [a_node(1, (9, 9))])
-    second = update_cluster_view(view, [a_node(2, (9, 9))])
+    first = update_placement_view(view, [a_node(1, (9, 9))])
+    second = update_placement_view(view, [a_node(2, (9, 9))])
     for each, full in ((first, 1), (second, 2)):
-        fresh = build_cluster_view(each.nodes)
+        fresh = build_placement_view(each.nodes)
         groups = [a_group(SPECS[0]), a_group(SPECS[1])]
         assert place(each, groups).placed == place(fresh, groups).placed
         assert node_id(full) not in {p.node_id for p in place(each, groups).placed}
@@ -143,7 +143,7 @@ def test_two_views_can_follow_one() -> None:
 
 def test_two_placers_at_a_time_do_not_disturb_each_other() -> None:
     """What one has taken out of the lineage is found anew by the other, and both answer alike."""
-    view = build_cluster_view([a_node(number, (2, 2)) for number in range(1, 40)])
+    view = build_placement_view([a_node(number, (2, 2)) for number in range(1, 40)])
     groups = [a_group(spec, 2) for spec in SPECS]
     expected = place(view, groups).placed
     first, second = Placer(view), Placer(view)
@@ -158,8 +158,8 @@ def test_two_placers_at_a_time_do_not_disturb_each_other() -> None:
 
 def test_threads_share_a_lineage() -> None:
     """Many rounds at once on one view, and on the one folded from it, give what one alone gives."""
-    view = build_cluster_view([a_node(number, (2, 2)) for number in range(1, 40)])
-    views = [view, update_cluster_view(view, [a_node(1, (3, 1))])]
+    view = build_placement_view([a_node(number, (2, 2)) for number in range(1, 40)])
+    views = [view, update_placement_view(view, [a_node(1, (3, 1))])]
     groups = [a_group(spec, 2) for spec in SPECS]
     expected = [place(each, groups).placed for each in views]
     with ThreadPoolExecutor(4) as pool:
@@ -175,9 +175,9 @@ def test_a_changed_node_that_became_better_is_seen() -> None:
         a_placement_node(number, cpus=8, memory_gib=16, running=shares_of(spec, 3))
         for number in range(2, 30)
     ]
-    view = build_cluster_view([full, *others])
+    view = build_placement_view([full, *others])
     assert place(view, [a_group(spec)]).placed[0].node_id == node_id(2)
-    view = update_cluster_view(
+    view = update_placement_view(
         view, [a_placement_node(1, cpus=8, memory_gib=16, running=shares_of(spec, 3))]
     )
     assert view.cache_position
@@ -189,7 +189,7 @@ def shares_of(spec: ServiceSpec, count: int) -> tuple[RunningTasks, ...]:
     return (RunningTasks(a_key("other"), count, spec.task.reservations, spec),)
 
 
-def one_by_one(view: ClusterView, group: TaskGroup) -> list[NodeId]:
+def one_by_one(view: PlacementView, group: TaskGroup) -> list[NodeId]:
     """Return the nodes of a group whose slots are placed each on its own."""
     placer = Placer(view, [group])
     chosen = []
@@ -222,7 +222,7 @@ def test_a_group_is_placed_as_its_tasks_would_be(
     over = tuple(f"node.labels.{label}" for label in labels)
     asked = replace(spec, placement=Placement(spread_over=over))
     group = grouped(asked, 60, wanted)
-    view = build_cluster_view(nodes)
+    view = build_placement_view(nodes)
     together = [each.node_id for each in place(view, [group]).placed]
     alone = one_by_one(view, group)
     assert Counter(together) == Counter(alone)

@@ -24,7 +24,7 @@ from dray.scheduler.planning.placement import (
     PlacementRules,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
 )
 from tests.builders import a_group, a_placement_node, a_service, a_slot, node_id, reserving
@@ -44,7 +44,7 @@ def share(of: ServiceSpec, count: int = 1, project: str = "shop", ending: int = 
 
 def evicted(nodes: list[PlacementNode], *groups: TaskGroup) -> list[tuple[str, str, int]]:
     """Return on which node how many tasks of which service are to end."""
-    result = place(build_cluster_view(nodes), groups)
+    result = place(build_placement_view(nodes), groups)
     names = {node.node_id: node.name for node in nodes}
     return [(names[each.node_id], each.service.service, each.count) for each in result.evictions]
 
@@ -71,12 +71,12 @@ def test_the_slot_waits_and_its_room_is_kept() -> None:
     """The slot stays unplaced until the victims ended; nobody else gets their room, or its own."""
     nodes = [a_placement_node(1, running=(share(spec("low", 3)),))]
     groups = [a_group(spec("web", 3, 9, preempts=True)), a_group(spec("later", 1))]
-    result = place(build_cluster_view(nodes), groups)
+    result = place(build_placement_view(nodes), groups)
     assert result.evictions == (Eviction(a_slot(), node_id(1), ServiceKey("shop", "low"), 1),)
     assert [each.slots for each in result.unplaced] == [(a_slot(),)]
     assert [placed.slot.service for placed in result.placed] == ["later"]
     tight = [a_group(spec("web", 4, 9, preempts=True)), a_group(spec("later", 1))]
-    result = place(build_cluster_view(nodes), tight)
+    result = place(build_placement_view(nodes), tight)
     assert len(result.unplaced) == 2
 
 
@@ -90,7 +90,7 @@ def test_what_is_ending_already_is_waited_for() -> None:
 def test_other_projects_are_left_alone_by_default(across: bool) -> None:
     """Only where the operator's rules say so are tasks of other projects displaced."""
     node = a_placement_node(1, running=(share(spec("low", 4), project="other"),))
-    view = build_cluster_view([node], PlacementRules(preempts_across_projects=across))
+    view = build_placement_view([node], PlacementRules(preempts_across_projects=across))
     result = place(view, [a_group(spec("web", 2, 9, preempts=True))])
     assert bool(result.evictions) is across
 
@@ -145,7 +145,7 @@ def test_no_better_way_exists(loads: list[list[tuple[int, int, int]]], cpus: int
         ]
         total = sum(size * count for size, _, count in shares)
         nodes.append(a_placement_node(number, cpus=total, memory_gib=64, running=tuple(made)))
-    result = place(build_cluster_view(nodes), [a_group(spec("web", cpus, 2, preempts=True))])
+    result = place(build_placement_view(nodes), [a_group(spec("web", cpus, 2, preempts=True))])
     best = None
     for node, shares in zip(nodes, loads, strict=True):
         for counts in product(*(range(count + 1) for _, _, count in shares)):

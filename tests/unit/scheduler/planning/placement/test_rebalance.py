@@ -25,7 +25,7 @@ from dray.scheduler.planning.placement import (
     PlacementNode,
     RunningTasks,
     TaskGroup,
-    build_cluster_view,
+    build_placement_view,
     place,
     plan_moves,
 )
@@ -47,7 +47,7 @@ def carried_out(nodes: list[PlacementNode], plan: MovePlan) -> dict[NodeId, Plac
         group = TaskGroup(
             move.service, old.spec, (a_slot(99, move.service.service),), 99, move.to_node
         )
-        result = place(build_cluster_view(list(now.values())), (group,))
+        result = place(build_placement_view(list(now.values())), (group,))
         assert result.placed, f"{move} finds no room: {result.unplaced[0].explanation}"
         rest = tuple(s for s in now[move.from_node].running_tasks if s is not old)
         less = (replace(old, count=old.count - 1),) if old.count > 1 else ()
@@ -63,7 +63,7 @@ def test_compaction_empties_the_least_used_nodes() -> None:
     """Three nodes with a third of their room in use become one."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2, 3)]
-    plan = plan_moves(build_cluster_view(nodes), budget_moves=10)
+    plan = plan_moves(build_placement_view(nodes), budget_moves=10)
     assert len(plan.moves) == 2
     after = carried_out(nodes, plan)
     assert [after[node].running_tasks for node in plan.emptied_nodes] == [(), ()]
@@ -73,10 +73,10 @@ def test_compaction_leaves_managers_alone() -> None:
     """They could not be switched off, so their tasks would move for nothing."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2)]
-    plan = plan_moves(build_cluster_view([replace(nodes[0], is_manager=True), nodes[1]]), 10)
+    plan = plan_moves(build_placement_view([replace(nodes[0], is_manager=True), nodes[1]]), 10)
     assert plan.emptied_nodes == (nodes[1].node_id,)
     managers = [replace(node, is_manager=True) for node in nodes]
-    assert not plan_moves(build_cluster_view(managers), 10).moves
+    assert not plan_moves(build_placement_view(managers), 10).moves
 
 
 def test_compaction_keeps_within_its_budget() -> None:
@@ -84,9 +84,9 @@ def test_compaction_keeps_within_its_budget() -> None:
     spec = a_service(reservations=reserving(cpus=0.5))
     counts = {1: 3, 2: 1, 3: 2}
     nodes = [a_placement_node(n, running=(share(spec, count),)) for n, count in counts.items()]
-    plan = plan_moves(build_cluster_view(nodes), budget_moves=1)
+    plan = plan_moves(build_placement_view(nodes), budget_moves=1)
     assert plan.emptied_nodes == (node_id(2),)
-    assert plan_moves(build_cluster_view(nodes), budget_moves=0).moves == ()
+    assert plan_moves(build_placement_view(nodes), budget_moves=0).moves == ()
 
 
 @pytest.mark.parametrize("kind", ["pinned", "singleton", "job", "unknown", "ending"])
@@ -103,7 +103,7 @@ def test_what_must_stay_stays(kind: str) -> None:
     if kind == "ending":
         held = replace(held, stopping_count=1)
     nodes = [a_placement_node(number, running=(held,)) for number in (1, 2)]
-    view = build_cluster_view(nodes)
+    view = build_placement_view(nodes)
     assert plan_moves(view, 10).moves == ()
     assert plan_moves(view, 10, MoveGoal.REBALANCE).moves == ()
 
@@ -118,7 +118,7 @@ def test_moves_keep_constraints() -> None:
         a_placement_node(2, running=(share(other),)),
         a_placement_node(3, labels={"disk": "ssd"}, running=(share(other),)),
     ]
-    plan = plan_moves(build_cluster_view(nodes), 10)
+    plan = plan_moves(build_placement_view(nodes), 10)
     after = carried_out(nodes, plan)
     assert len(plan.emptied_nodes) == 2
     assert [len(after[node_id(3)].running_tasks)] == [3]
@@ -128,11 +128,13 @@ def test_rebalancing_uses_a_node_that_returned() -> None:
     """Half of the load goes over, and not one task more."""
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(1, running=(share(spec, 4),)), a_placement_node(2)]
-    plan = plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE)
+    plan = plan_moves(build_placement_view(nodes), 10, MoveGoal.REBALANCE)
     assert len(plan.moves) == 2
     assert (plan.load_max_before, plan.load_max_after) == (1.0, 0.5)
     after = carried_out(nodes, plan)
-    assert plan_moves(build_cluster_view(list(after.values())), 10, MoveGoal.REBALANCE).moves == ()
+    assert (
+        plan_moves(build_placement_view(list(after.values())), 10, MoveGoal.REBALANCE).moves == ()
+    )
 
 
 def test_a_service_that_is_being_replaced_is_not_evened_out() -> None:
@@ -142,7 +144,7 @@ def test_a_service_that_is_being_replaced_is_not_evened_out() -> None:
         a_placement_node(1, running=tuple(share(spec) for spec in specs)),
         a_placement_node(2),
     ]
-    assert plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
+    assert plan_moves(build_placement_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
 
 
 def replicas(count: int, of: ServiceSpec) -> ServiceSpec:
@@ -159,7 +161,7 @@ def test_replicas_go_apart_before_load_is_looked_at() -> None:
         a_placement_node(2, running=(share(web),)),
         a_placement_node(3, running=(share(db, pinned=True),)),
     ]
-    (move,) = plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE).moves
+    (move,) = plan_moves(build_placement_view(nodes), 10, MoveGoal.REBALANCE).moves
     assert (move.from_node, move.to_node) == (node_id(1), node_id(3))
 
 
@@ -167,10 +169,12 @@ def test_tasks_without_reservations_are_evened_out_by_number() -> None:
     """Most Compose files reserve nothing."""
     specs = [a_service(f"s{number}") for number in range(6)]
     nodes = [a_placement_node(1, running=tuple(map(share, specs))), a_placement_node(2)]
-    plan = plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE)
+    plan = plan_moves(build_placement_view(nodes), 10, MoveGoal.REBALANCE)
     assert len(plan.moves) == 3
     after = carried_out(nodes, plan)
-    assert plan_moves(build_cluster_view(list(after.values())), 10, MoveGoal.REBALANCE).moves == ()
+    assert (
+        plan_moves(build_placement_view(list(after.values())), 10, MoveGoal.REBALANCE).moves == ()
+    )
 
 
 def test_small_tasks_are_not_worth_a_move() -> None:
@@ -181,7 +185,7 @@ def test_small_tasks_are_not_worth_a_move() -> None:
         a_placement_node(1, running=(share(large, pinned=True), share(small))),
         a_placement_node(2, running=(share(a_service("other", reservations=reserving(cpus=2))),)),
     ]
-    assert plan_moves(build_cluster_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
+    assert plan_moves(build_placement_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
 
 
 def test_the_dearest_nodes_are_emptied_first() -> None:
@@ -192,7 +196,7 @@ def test_the_dearest_nodes_are_emptied_first() -> None:
         a_placement_node(number, labels={"price": price}, running=(share(spec, count),))
         for number, (price, count) in prices.items()
     ]
-    assert plan_moves(build_cluster_view(nodes), budget_moves=1).emptied_nodes == (node_id(2),)
+    assert plan_moves(build_placement_view(nodes), budget_moves=1).emptied_nodes == (node_id(2),)
 
 
 def test_what_a_node_saves_must_be_worth_its_moves() -> None:
@@ -203,16 +207,16 @@ def test_what_a_node_saves_must_be_worth_its_moves() -> None:
         a_placement_node(number, labels={"price": price}, running=(share(spec, count),))
         for number, (price, count) in prices.items()
     ]
-    assert plan_moves(build_cluster_view(nodes), 10).emptied_nodes == (node_id(2),)
+    assert plan_moves(build_placement_view(nodes), 10).emptied_nodes == (node_id(2),)
     nodes[1] = replace(nodes[1], running_tasks=(share(spec, 5, pinned=True),))
-    assert plan_moves(build_cluster_view(nodes), 10).emptied_nodes == ()
+    assert plan_moves(build_placement_view(nodes), 10).emptied_nodes == ()
 
 
 def test_no_node_gets_more_than_half_of_a_service() -> None:
     """Two replicas stay on two machines, though one has room for both."""
     spec = replicas(2, a_service(reservations=reserving(cpus=0.1)))
     nodes = [a_placement_node(number, running=(share(spec),)) for number in (1, 2)]
-    assert plan_moves(build_cluster_view(nodes), 10).moves == ()
+    assert plan_moves(build_placement_view(nodes), 10).moves == ()
 
 
 def test_global_services_hold_no_node_open() -> None:
@@ -220,7 +224,7 @@ def test_global_services_hold_no_node_open() -> None:
     agent = a_service("agent", mode=ServiceMode(ServiceModeKind.GLOBAL, 0))
     spec = a_service(reservations=reserving(cpus=1))
     nodes = [a_placement_node(number, running=(share(agent), share(spec))) for number in (1, 2)]
-    (move,) = (plan := plan_moves(build_cluster_view(nodes), 10)).moves
+    (move,) = (plan := plan_moves(build_placement_view(nodes), 10)).moves
     assert move.service == a_key()
     assert plan.emptied_nodes == (move.from_node,)
 
@@ -230,9 +234,9 @@ def test_a_node_that_takes_nothing_new_is_left_alone() -> None:
     spec = a_service(reservations=reserving(cpus=1))
     paused = a_placement_node(1, accepts_new=False, running=(share(spec, 4),))
     for goal in MoveGoal:
-        assert plan_moves(build_cluster_view([paused, a_placement_node(2)]), 10, goal).moves == ()
+        assert plan_moves(build_placement_view([paused, a_placement_node(2)]), 10, goal).moves == ()
         nodes = [a_placement_node(1, running=(share(spec, 4),)), a_placement_node(2)]
-        assert plan_moves(build_cluster_view(nodes), 10, goal, {a_key()}).moves == ()
+        assert plan_moves(build_placement_view(nodes), 10, goal, {a_key()}).moves == ()
 
 
 fleets = st.lists(
@@ -252,11 +256,11 @@ def test_every_step_is_possible(
             for size, count in {size: (size, count) for size, count in tasks}.values()
         )
         nodes.append(a_placement_node(number, cpus=8, running=made))
-    plan = plan_moves(build_cluster_view(nodes), budget, goal)
+    plan = plan_moves(build_placement_view(nodes), budget, goal)
     assert len(plan.moves) <= budget
     after = carried_out(nodes, plan)
     assert all(not after[node].running_tasks for node in plan.emptied_nodes)
-    view = build_cluster_view(list(after.values()))
+    view = build_placement_view(list(after.values()))
     assert (view.free >= 0).all()
     if goal is MoveGoal.REBALANCE:
         assert plan.load_max_after <= plan.load_max_before
@@ -281,7 +285,7 @@ def test_evening_out_comes_to_an_end(counts: list[list[int]]) -> None:
         for number, held in enumerate(counts, start=1)
     ]
     for _ in range(6):
-        plan = plan_moves(build_cluster_view(nodes), 100, MoveGoal.REBALANCE)
+        plan = plan_moves(build_placement_view(nodes), 100, MoveGoal.REBALANCE)
         if not plan.moves:
             return
         nodes = list(carried_out(nodes, plan).values())

@@ -8,13 +8,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 from numpy.typing import NDArray
 
+from dray.scheduler.planning.placement.columns.request import TaskDemand
 from dray.scheduler.planning.placement.score import (
     AVERAGE_TASK_WEIGHT,
     MILLIS_PER_GPU,
     SCORE_QUANTIZATION_STEP,
     TASK_KINDS_MAX,
     ScoringColumns,
-    TaskDemand,
     build_task_mix,
     choose_gpus,
 )

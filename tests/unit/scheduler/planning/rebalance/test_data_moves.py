@@ -17,7 +17,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.scheduler.features.volumes.core.promotion import find_rebalancing_target
-from dray.scheduler.planning.reconcile.moves import leaving_tasks
+from dray.scheduler.planning.reconcile.inputs.planning_context import leaving_tasks
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import (

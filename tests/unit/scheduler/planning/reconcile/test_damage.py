@@ -17,7 +17,7 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
     reconcile,
 )
-from dray.scheduler.planning.reconcile.inputs.accepting_nodes import is_node_schedulable
+from dray.scheduler.planning.reconcile.inputs.planning_context import is_node_schedulable
 from dray.scheduler.state.core.lookup import refuse_if_unreadable
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.snapshot import Snapshot

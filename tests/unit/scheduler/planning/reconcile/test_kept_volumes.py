@@ -9,7 +9,7 @@ import pytest
 from dray.cluster.node_messages import KeptVolumeReport, NodeVolume
 from dray.model import NodeCondition, ProjectSpec, ServiceKey, VolumeSpec
 from dray.scheduler.planning.reconcile import DeleteProject, NodeObservation, ObservedState
-from dray.scheduler.planning.reconcile.data.kept_volumes import VolumeClaims, VolumeReleases
+from dray.scheduler.planning.reconcile.project_removal import VolumeClaims, VolumeReleases
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 from tests.builders import node_id

@@ -17,7 +17,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import TaskId
-from dray.scheduler.planning.round.failure_events import TaskFailureEvents, verdict_events
+from dray.scheduler.planning.round.service_events import TaskFailureEvents, verdict_events
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState

@@ -9,8 +9,11 @@ import pytest
 
 from dray.model import NodeCapacity, NodeCondition, ProjectSpec, ServiceMode, ServiceSpec
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, PlanScope, TaskIndex
-from dray.scheduler.planning.round.failing_projects import RETRY_INTERVAL_S, FailingProjects
-from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
+from dray.scheduler.planning.round.fault_isolation import (
+    RETRY_INTERVAL_S,
+    FailingProjects,
+    plan_with_fault_isolation,
+)
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round
 from dray.scheduler.planning.round.transactions import WriteBatch, step_batches

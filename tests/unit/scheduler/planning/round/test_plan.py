@@ -42,7 +42,7 @@ from dray.model import (
 from dray.model.resources import Gpu
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile import ActionReason, NodeObservation, ObservedState, StopTask
-from dray.scheduler.planning.reconcile.limits.capacity_bound import TASK_CAPACITY_BOUND_MIN
+from dray.scheduler.planning.reconcile.task_limits import TASK_CAPACITY_BOUND_MIN
 from dray.scheduler.planning.round.events import task_action_events
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round

@@ -12,8 +12,8 @@ from dray.model import (
     ServiceModeKind,
     ServiceRevision,
 )
-from dray.scheduler.planning.round.failure_events import verdict_events
-from dray.scheduler.planning.round.run_events import run_events
+from dray.scheduler.planning.round.events import run_events
+from dray.scheduler.planning.round.service_events import verdict_events
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdict
 from tests.builders import a_key, a_record, a_service, a_slot, a_snapshot
 

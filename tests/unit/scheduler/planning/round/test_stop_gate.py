@@ -23,7 +23,8 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     StoreVerdict,
 )
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, ImageNeed
+from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin

@@ -3,7 +3,11 @@
 from __future__ import annotations
 
 from dray.model import Autoscale
-from dray.scheduler.planning.scaling import SCALE_DOWN_WINDOW_S, ScalingState, decide_replicas
+from dray.scheduler.planning.scaling.replicas import (
+    SCALE_DOWN_WINDOW_S,
+    ScalingState,
+    decide_replicas,
+)
 from dray.views import ScalingWish
 
 BOUNDS = Autoscale(2, 10, 70)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.scheduler.planning.scaling.host_allowlist import is_host_allowed
+from dray.scheduler.planning.scaling.metric_values import is_host_allowed
 
 ALLOWED = ("10.0.0.5", "192.0.2.0/24", "*.example.com", "Metrics.test")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.scheduler.planning.scaling import recommend_by_average, recommend_by_total
+from dray.scheduler.planning.scaling.replicas import recommend_by_average, recommend_by_total
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,9 @@ from typing import TypeAlias
 
 from dray.model import PlacementConstraint, ServiceSpec
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.attributes import NodeAttributes
+from dray.scheduler.planning.placement.columns.cache import NodeAttributes
 from dray.scheduler.planning.placement.columns.request import TaskRequest
-from dray.scheduler.planning.placement.constraints.eligibility import (
+from dray.scheduler.planning.placement.eligibility import (
     constraint_matcher,
     fits_platform,
     required_platforms,

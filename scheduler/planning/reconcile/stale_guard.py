@@ -3,13 +3,17 @@
 A pin records which node has the current copy. A service is planned with the volumes of the revision
 that it is updated to, but a task may keep an older one. So each task is checked here against the
 pins of its own revision. No task runs on a volume that is held for a move or a conversion.
+
+Services also wait while a project's data is reverted. One that does not mount a volume may still
+reach its database over the network. So no task of an undone revision may outlast the revert of the
+data.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
 
-from dray.model import GLOBAL_KINDS, ServiceKey, ServiceRevision
+from dray.model import GLOBAL_KINDS, ServiceKey, ServiceRecord, ServiceRevision, TaskAssignment
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.actions import (
     Action,
@@ -20,7 +24,6 @@ from dray.scheduler.planning.reconcile.actions import (
     StoreVerdict,
 )
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
-from dray.scheduler.planning.reconcile.data.reverts import is_task_undone, waits_for_reverted_data
 from dray.scheduler.planning.reconcile.data.volumes import (
     is_node_down_or_removed,
     local_volume_pins,
@@ -34,9 +37,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import ServicePlan
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
-from dray.scheduler.store.core.snapshot import VolumeKey
-
-__all__ = ["StaleCopyGuard"]
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
 _POSTPONABLE_KINDS = frozenset({"move", "conversion"})  # of operations; the others restore data
 
@@ -177,3 +178,25 @@ class StaleCopyGuard:
             keys = task_volume_keys(self._context, key, record.spec, slot)
             self._pins_cache[kind] = local_volume_pins(self._context, keys)
         return self._pins_cache[kind]
+
+
+def waits_for_reverted_data(snapshot: Snapshot, record: ServiceRecord) -> bool:
+    """Return whether a service's newest revision is meant for data that is not in place yet."""
+    project = snapshot.projects.get(record.project)
+    volumes = project.spec.volumes if project else ()
+    pins = (snapshot.volume_pins.get(VolumeKey(record.project, spec.name)) for spec in volumes)
+    return any(
+        pin is not None and pin.is_reverting and record.created_unix_s >= pin.since_unix_s
+        for pin in pins
+    )
+
+
+def is_task_undone(snapshot: Snapshot, task: TaskAssignment) -> bool:
+    """Return whether a task must be gone before its project's reverted data is used."""
+    key = task.slot.service_key
+    newest = snapshot.services.get(key)
+    if newest is None:
+        return True
+    own = snapshot.service_revision(key, task.service_revision)
+    is_current = own is not None and (own is newest or newest.spec.keeps_tasks_of(own.spec))
+    return not is_current and waits_for_reverted_data(snapshot, newest)

@@ -1,8 +1,13 @@
-"""Plans consolidation: moves that empty nodes so that they can be shut down.
+"""Provides `plan_moves`, which plans a few task moves that consolidate or rebalance nodes.
 
-A set of nodes is closed at once and all their tasks are placed on the others, so that no task moves
-twice. The set is the longest prefix of a node order (fewest tasks, lowest load, or fewest tasks per
-price) whose tasks fit elsewhere within the move budget, plus any single nodes that can be added.
+Every move is start-first: the new task starts, then the old one stops. A plan is valid at every
+step: made in order, each move fits on its target node with all conditions met, while the old task
+still holds its resources.
+
+Consolidation closes a set of nodes at once and places all their tasks on the others, so that no
+task moves twice. The set is the longest prefix of a node order (fewest tasks, lowest load, or
+fewest tasks per price) whose tasks fit elsewhere within the move budget, plus any single nodes that
+can be added.
 
 A node is closed only if that is worth the disruption: its share of the price of all nodes in use
 must be at least half of its share of the tasks. No node may end up with more than half of a
@@ -12,6 +17,7 @@ because they hold the cluster's state.
 
 from __future__ import annotations
 
+import enum
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from collections.abc import Set as AbstractSet
@@ -20,25 +26,78 @@ from typing import Final
 
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
 from dray.names import NodeId
-from dray.scheduler.planning.placement.advice.balancing_moves import BENEFIT_TO_DISRUPTION_RATIO_MIN
-from dray.scheduler.planning.placement.advice.moves import (
+from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.cache import ViewCache
+from dray.scheduler.planning.placement.columns.cluster import PlacementView, update_placement_view
+from dray.scheduler.planning.placement.fill import replicas_per_domain_max
+from dray.scheduler.planning.placement.moves.balancing import (
+    BENEFIT_TO_DISRUPTION_RATIO_MIN,
     Move,
     build_replacement_group,
     is_movable,
     node_loads,
+    plan_balancing_moves,
 )
-from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.cluster import ClusterView, update_cluster_view
-from dray.scheduler.planning.placement.fill import replicas_per_domain_max
 from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
 from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.placement.result import PlacedGroup
 from dray.scheduler.planning.placement.solve import place
 
-__all__ = ["plan_consolidation"]
-
 EXTRA_NODES_TRIED_MAX: Final = 16
 """Single nodes that are tried after the longest prefix."""
+
+
+class MoveGoal(enum.Enum):
+    """The goal of moves."""
+
+    COMPACT = 1
+    """Empty the nodes that cost most."""
+    REBALANCE = 2
+    """Use all nodes evenly, for instance after one has returned."""
+
+
+@dataclass(frozen=True, slots=True)
+class MovePlan:
+    """Moves in the order in which they can be made.
+
+    Attributes:
+        moves: The moves.
+        emptied_nodes: Nodes that lose all their tasks, but those of global services.
+        load_max_before: The highest load of a node: the larger of its shares of CPU and memory.
+        load_max_after: The same after all moves.
+    """
+
+    moves: tuple[Move, ...]
+    emptied_nodes: tuple[NodeId, ...]
+    load_max_before: float
+    load_max_after: float
+
+
+def plan_moves(
+    cluster: PlacementView,
+    budget_moves: int,
+    goal: MoveGoal = MoveGoal.COMPACT,
+    unmovable: AbstractSet[ServiceKey] = frozenset(),
+) -> MovePlan:
+    """Return the moves that achieve most of the goal and are worth their disruption.
+
+    Tasks whose data cannot move, singletons, ending tasks, tasks of jobs and global services, and
+    tasks without a known specification stay. Nodes that take no new tasks are left alone.
+
+    Args:
+        cluster: The cluster; not changed.
+        budget_moves: Limit of the number of moves, >= 0.
+        goal: The goal.
+        unmovable: Further services that are not moved.
+    """
+    cluster = replace(
+        cluster, cache=ViewCache(), cache_position=0, tasks_changed_since_cached=0
+    )  # leaves the caller's cache untouched
+    if goal is MoveGoal.REBALANCE:
+        moves, loads = plan_balancing_moves(cluster, budget_moves, unmovable)
+        return MovePlan(moves, (), *loads)
+    moves, emptied, loads = plan_consolidation(cluster, budget_moves, unmovable)
+    return MovePlan(moves, emptied, *loads)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +118,7 @@ _NO_MOVES: Final = _Consolidation(frozenset(), (), 0.0)
 
 
 def plan_consolidation(
-    cluster: ClusterView, budget_moves: int, unmovable: AbstractSet[ServiceKey]
+    cluster: PlacementView, budget_moves: int, unmovable: AbstractSet[ServiceKey]
 ) -> tuple[tuple[Move, ...], tuple[NodeId, ...], tuple[float, float]]:
     """Return the moves, the nodes that they empty, and the highest load before and after them.
 
@@ -130,7 +189,7 @@ class _ConsolidationSearch:
 
     def __init__(
         self,
-        cluster: ClusterView,
+        cluster: PlacementView,
         budget_moves: int,
         prices: NDArray[np.float64],
         tasks: NDArray[np.int64],
@@ -180,7 +239,7 @@ class _ConsolidationSearch:
             build_replacement_group(key[0], specs[key], len(listed))
             for key, listed in sources.items()
         ]
-        result = place(update_cluster_view(cluster, cordoned), groups)
+        result = place(update_placement_view(cluster, cordoned), groups)
         if result.unplaced or not self._keeps_replicas_spread(specs, result.groups):
             return None
         moves: list[Move] = []
@@ -211,7 +270,7 @@ class _ConsolidationSearch:
         )
 
 
-def _emptiable_nodes_upper_bound(cluster: ClusterView, tasks: NDArray[np.int64]) -> int:
+def _emptiable_nodes_upper_bound(cluster: PlacementView, tasks: NDArray[np.int64]) -> int:
     """Return an upper bound of the nodes that can be emptied: the largest ones hold everything."""
     in_use = np.flatnonzero(tasks).tolist()
     kept = [
@@ -227,7 +286,7 @@ def _emptiable_nodes_upper_bound(cluster: ClusterView, tasks: NDArray[np.int64])
     return max(len(in_use) - needed, 0)
 
 
-def _free_capacity_after_moves(cluster: ClusterView, moves: Iterable[Move]) -> NDArray[np.int64]:
+def _free_capacity_after_moves(cluster: PlacementView, moves: Iterable[Move]) -> NDArray[np.int64]:
     """Return the free amounts after the moves."""
     state = PlacementState(cluster)
     for move in moves:

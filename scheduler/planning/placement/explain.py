@@ -17,19 +17,14 @@ from dray.model import (
     PlacementConstraint,
     SlotKey,
 )
-from dray.scheduler.planning.placement.advice.smallest_change import (
-    RESOURCE_SHORTAGE_REASONS,
-    reduce_reservation,
-    suggest_replicas_per_node,
-)
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.filters import ConditionMask
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.constraints.conditions import (
+from dray.scheduler.planning.placement.conditions import (
     first_refusal_reasons,
     refusal_reason_for_resource,
 )
-from dray.scheduler.planning.placement.constraints.eligibility import constraint_matcher
-from dray.scheduler.planning.placement.constraints.filters import ConditionMask
+from dray.scheduler.planning.placement.eligibility import constraint_matcher
 from dray.scheduler.planning.placement.node import (
     BUILTIN_RESOURCE_NAMES,
     TASK_COUNT_COLUMN,
@@ -41,6 +36,11 @@ from dray.scheduler.planning.placement.result import (
     RefusalReason,
     ResourceShortage,
     UnplacedSlots,
+)
+from dray.scheduler.planning.placement.smallest_change import (
+    RESOURCE_SHORTAGE_REASONS,
+    reduce_reservation,
+    suggest_replicas_per_node,
 )
 from dray.units import format_bytes, format_cpus
 

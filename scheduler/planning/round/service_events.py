@@ -1,4 +1,4 @@
-"""Generates cluster events for task failures, rolling updates and failed jobs.
+"""Generates cluster events for task failures, updates, failed jobs, volumes and autoscaling.
 
 It covers tasks that failed, are in a crash loop, were rejected by the engine, or cannot pull their
 image; updates that were paused or rolled back; and failed jobs. Each event includes the node's
@@ -25,19 +25,13 @@ from dray.model import (
 )
 from dray.names import TaskId, slot_name
 from dray.scheduler.planning.reconcile import service_display_name
-from dray.scheduler.planning.round.volume_events import volume_events
-from dray.scheduler.planning.scaling.events import scaling_events
+from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
 from dray.scheduler.store.core.events import EventDraft
-from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.backoff import Backoff
 from dray.utils.sharded_map import changed_keys
 from dray.views import RolloutState
-
-__all__ = [
-    "TaskFailureEvents",
-    "verdict_events",
-]
 
 NEWS_AGE_MAX_S: Final = 60.0  # an earlier leader has reported a restart that is older
 # Before the same problem of a service is reported again.
@@ -208,7 +202,7 @@ def verdict_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         verdict = after.job_verdicts.get(slot)
         record = after.services.get(slot.service_key)
         if verdict is None or not verdict.exit_code or (record and record.spec.dray.run):
-            continue  # `run_events` covers job runs
+            continue  # `round.events` covers job runs
         subject = f"{slot.project}/{slot_name(slot.service, slot.slot)}"
         detail = verdict.reason or f"exit code {verdict.exit_code}"
         message = f"job {subject} has failed: {detail}"
@@ -240,3 +234,55 @@ def _rollout_event(rollout: RolloutVerdict) -> Iterator[EventDraft]:
         message, level, reason = event
         text = f"{message}: {rollout.message}" if rollout.message else message
         yield EventDraft(EventKind.ROLLOUT, level, subject, text, reason)
+
+
+def volume_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
+    """Yield events of volumes that start empty, use another copy, or were given up."""
+    for key in sorted(differing_keys(before.volume_pins, after.volume_pins)):
+        old, new = before.volume_pins.get(key), after.volume_pins.get(key)
+        if old is None or new is None or not old.generation:  # 0: a placeholder
+            continue
+        change = _describe_pin_change(
+            old, new, pinned_node_name(before, old), pinned_node_name(after, new)
+        )
+        if change is not None:
+            level, reason, text = change
+            label = volume_display_name(after, new)
+            yield EventDraft(EventKind.VOLUME, level, label, f"volume {label} {text}", reason)
+
+
+def _describe_pin_change(
+    old: VolumePin, new: VolumePin, old_node: str, new_node: str
+) -> tuple[EventLevel, str, str] | None:
+    """Return the level, the reason and the text of a change; None: it is not worth an event."""
+    if new.generation > old.generation:
+        if new.replication and new.replication.promotions:
+            return None  # its event was stored with it
+        left = "was removed" if old.is_removed else "is stale now"
+        previous = f"its copy on {old_node} {left}"
+        if not new.is_made:
+            text = f"starts empty on {new_node}; {previous}"
+            return EventLevel.WARNING, "volume starts empty", text
+        if any(copy.node_id == new.node_id for copy in old.stale_copies):
+            text = f"goes back to the older copy on {new_node}; {previous}"
+            return EventLevel.WARNING, "volume recovered", text
+        return EventLevel.INFO, "volume moved", f"is on {new_node} now; {previous}"
+    if new.is_given_up and not old.is_given_up:
+        return EventLevel.WARNING, "volume given up", f"on {old_node} was given up"
+    if old.is_given_up and not new.is_given_up and not new.is_removed:
+        return EventLevel.INFO, "volume kept", f"keeps its data on {new_node} after all"
+    return None
+
+
+def scaling_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
+    """Yield an event for each service that was scaled automatically between two snapshots."""
+    for key in sorted(differing_keys(before.scalings, after.scalings)):
+        verdict, old = after.scalings.get(key), before.services.get(key)
+        if verdict is None or old is None or old.spec.mode.replicas == verdict.replicas:
+            continue
+        subject = service_display_name(key)
+        counts = f"from {old.spec.mode.replicas} to {verdict.replicas} replicas"
+        message = f"service {subject} was scaled {counts}: {verdict.reason}"
+        yield EventDraft(
+            EventKind.SERVICE, EventLevel.INFO, subject, message, "service scaled automatically"
+        )

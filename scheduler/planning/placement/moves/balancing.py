@@ -14,18 +14,17 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
 from typing import Final
 
-from dray.model import ServiceKey, ServiceSpec
-from dray.scheduler.planning.placement.advice.moves import Move, build_replacement_group, is_movable
+from dray.model import ServiceKey, ServiceModeKind, ServiceSpec, SlotKey
+from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
-from dray.scheduler.planning.placement.columns.cluster import ClusterView
+from dray.scheduler.planning.placement.columns.cluster import PlacementView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
 from dray.scheduler.planning.placement.fill import place_group, replicas_per_node_target
-from dray.scheduler.planning.placement.node import PlacementNode
+from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
 from dray.scheduler.planning.placement.placement_state import PlacementState
-
-__all__ = ["BENEFIT_TO_DISRUPTION_RATIO_MIN", "plan_balancing_moves"]
 
 BENEFIT_TO_DISRUPTION_RATIO_MIN: Final = 0.5
 """The minimum ratio of a move's share of the benefit to its share of the disruption."""
@@ -38,7 +37,7 @@ TARGET_NODE_BATCH_SIZES: Final = (1, 8, 64)
 
 
 def plan_balancing_moves(
-    cluster: ClusterView, budget_moves: int, unmovable: AbstractSet[ServiceKey]
+    cluster: PlacementView, budget_moves: int, unmovable: AbstractSet[ServiceKey]
 ) -> tuple[tuple[Move, ...], tuple[float, float]]:
     """Return the moves, and the highest load of a node before and after them.
 
@@ -60,7 +59,7 @@ def plan_balancing_moves(
 class _Balancer:
     """The nodes' state while moves are chosen, one at a time."""
 
-    def __init__(self, view: ClusterView, unmovable: AbstractSet[ServiceKey]) -> None:
+    def __init__(self, view: PlacementView, unmovable: AbstractSet[ServiceKey]) -> None:
         self._view = view
         self._placement_state = PlacementState(view)
         self._movable_tasks_by_node = [_movable_tasks(node, unmovable) for node in view.nodes]
@@ -240,3 +239,48 @@ def _used_cpu_and_memory(node: PlacementNode) -> tuple[int, int]:
         sum(count * amounts[0] for count, amounts in used),
         sum(count * amounts[1] for count, amounts in used),
     )
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """Moves one task of a service to another node, start-first.
+
+    Attributes:
+        service: The service; any of its tasks on that node.
+        from_node: The node that it leaves.
+        to_node: The node of its successor.
+        gpu_ids: The devices that the successor gets.
+    """
+
+    service: ServiceKey
+    from_node: NodeId
+    to_node: NodeId
+    gpu_ids: tuple[str, ...] = ()
+
+
+def is_movable(tasks: RunningTasks, unmovable: AbstractSet[ServiceKey]) -> bool:
+    """Return whether these running tasks may be moved; `unmovable` lists services that stay."""
+    spec = tasks.spec
+    if spec is None or tasks.stopping_count or spec.dray.singleton:
+        return False
+    if tasks.is_pinned_by_volume and not tasks.can_move_with_data:
+        return False
+    return spec.mode.kind is ServiceModeKind.REPLICATED and tasks.service not in unmovable
+
+
+def node_loads(cluster: PlacementView, free: NDArray[np.int64]) -> NDArray[np.float64]:
+    """Return the larger of each node's reserved shares of CPU and memory: float64[n_nodes]."""
+    capacity = cluster.capacity[:, :2].astype(np.float64)
+    used = capacity - free[:, :2]
+    shares: NDArray[np.float64] = np.divide(
+        used, capacity, out=np.zeros_like(used), where=capacity > 0
+    ).max(axis=1, initial=0.0)
+    return shares
+
+
+def build_replacement_group(service: ServiceKey, spec: ServiceSpec, count: int) -> TaskGroup:
+    """Return a group of successors of running tasks; the numbers of its slots are arbitrary."""
+    slots = tuple(
+        SlotKey(service.project, service.service, number) for number in range(1, count + 1)
+    )
+    return TaskGroup(service, spec, slots, spec.mode.replicas + 1)

@@ -16,13 +16,13 @@ from typing import Final
 from dray.model import GPU_MILLIS_WHOLE, UpdateOrder
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, reservation_row
+from dray.scheduler.planning.placement.columns.filters import ConditionMask
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.constraints.affinity import (
+from dray.scheduler.planning.placement.conditions import (
     evaluate_affinities,
     host_port_capacity,
+    refusal_reason_for_resource,
 )
-from dray.scheduler.planning.placement.constraints.conditions import refusal_reason_for_resource
-from dray.scheduler.planning.placement.constraints.filters import ConditionMask
 from dray.scheduler.planning.placement.node import BUILTIN_RESOURCE_NAMES
 from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.placement.result import RefusalReason, ResourceShortage

@@ -1,35 +1,51 @@
-"""Chooses the next rebalancing moves: a few at a time, within each service's disruption budget.
+"""Decides which services rebalancing may move, and chooses the next few moves among them.
 
-They are planned from the cluster as it will be when the moves in progress are done. So each is
+A service may move with its replicated volumes. Such a move is stored like any other, but the
+replication loop carries it out, and it is stop-first.
+
+Moves are planned from the cluster as it will be when the moves in progress are done. So each is
 still worthwhile when it starts, whatever has changed since the run began.
 """
 
 from __future__ import annotations
 
+import enum
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from collections.abc import Set as AbstractSet
 from dataclasses import replace
-from typing import Final
+from typing import Final, NamedTuple
 
-from dray.model import Assignment, ServiceKey, SlotKey
+from dray.compose.checks.engine import stop_first_reason
+from dray.model import AffinityTarget, Assignment, RebalanceMode, ServiceKey, ServiceSpec, SlotKey
 from dray.names import NodeId
-from dray.scheduler.planning.placement import Move
-from dray.scheduler.planning.rebalance.candidates import plan_allowed_moves
+from dray.scheduler.planning.placement import (
+    Move,
+    MoveGoal,
+    MovePlan,
+    PlacementView,
+    plan_moves,
+    update_placement_view,
+)
+from dray.scheduler.planning.placement.conditions import parse_service_reference
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.limits.disruption_budget import is_disrupted
+from dray.scheduler.planning.reconcile.task_limits import is_disrupted
+from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
+from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
-from dray.scheduler.store.core.records import MovesRun, TaskMove
+from dray.scheduler.store.core.records import MovesRun, RebalancingRecord, TaskMove
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RebalanceGoal
 
-__all__ = [
-    "CONCURRENT_MOVES_MAX",
-    "add_next_moves",
-    "live_tasks_of_slot",
-    "snapshot_after_moves",
-]
+_MOVE_GOAL_BY_REBALANCE_GOAL: Final = {
+    RebalanceGoal.EVEN: MoveGoal.REBALANCE,
+    RebalanceGoal.COMPACT: MoveGoal.COMPACT,
+}
+
+COPY_TIMEOUT_S: Final = 6 * 3_600.0  # a first copy may be large, and a move waits for jobs
 
 CONCURRENT_MOVES_MAX: Final = 8
 """The maximum number of moves in progress."""
@@ -39,6 +55,147 @@ PLANNED_MOVES_MAX: Final = 4 * CONCURRENT_MOVES_MAX
 
 _DEFAULT_DISRUPTION_BUDGET_DIVISOR: Final = 4
 """Without a budget, a quarter of a service's tasks move at a time; moves are start-first."""
+
+
+class AllowedMoves(NamedTuple):
+    """A plan, and the services that it may move only together with their volumes."""
+
+    plan: MovePlan
+    with_data: AbstractSet[ServiceKey]
+
+
+def plan_allowed_moves(
+    snapshot: Snapshot,
+    observed: ObservedState,
+    view: PlacementView,
+    goal: RebalanceGoal,
+    moves_max: int,
+    run: MovesRun | None = None,
+) -> AllowedMoves:
+    """Plan the moves of a run; None: of one that a user would start now.
+
+    An automatic run pauses a service to move its data only if the service itself says `on`.
+    """
+    is_automatic = run is not None and run.is_automatic
+    general = (snapshot.rebalancing or RebalancingRecord()).settings.mode
+
+    def is_wanted(mode: RebalanceMode | None) -> bool:
+        if is_automatic:
+            return (mode or general) is RebalanceMode.ON
+        return mode is not RebalanceMode.OFF
+
+    with_data = {
+        key
+        for key in list_services_with_movable_data(snapshot)
+        if not is_automatic or snapshot.services[key].spec.dray.rebalance is RebalanceMode.ON
+    }
+    unmovable = unmovable_services(snapshot, observed, is_wanted, with_data)
+    plan = plan_moves(
+        mark_movable_data(view, with_data),
+        moves_max,
+        _MOVE_GOAL_BY_REBALANCE_GOAL[goal],
+        unmovable.union(run.left_alone if run else ()),
+    )
+    return AllowedMoves(plan, with_data)
+
+
+def unmovable_services(
+    snapshot: Snapshot,
+    observed: ObservedState,
+    is_wanted: Callable[[RebalanceMode | None], bool],
+    with_data: AbstractSet[ServiceKey] = frozenset(),
+) -> frozenset[ServiceKey]:
+    """Return the services whose tasks stay where they are, besides those with local data.
+
+    Those stay that do not want to move, that are being updated, of which two tasks cannot run at
+    once (a fixed address, a port of the node), that others have to be beside, whose disruption
+    budget is 0, and whose anonymous volumes would stay behind.
+
+    Args:
+        snapshot: The store.
+        observed: The reports of nodes.
+        is_wanted: Returns whether a service with this `x-dray.rebalance` may be moved.
+        with_data: The services whose moves are stop-first.
+    """
+    unmovable = {
+        slot.service_key for node in observed.nodes.values() for slot in node.anonymous_volumes
+    }
+    for key, record in snapshot.services.items():
+        spec = record.spec
+        rollout = snapshot.rollouts.get(key)
+        is_updated = rollout is not None and rollout.state in ACTIVE_ROLLOUT_STATES
+        has_budget = spec.dray.unavailable_max != 0
+        if (
+            is_updated
+            or not has_budget
+            or not is_wanted(spec.dray.rebalance)
+            or (key not in with_data and stop_first_reason(spec))
+        ):
+            unmovable.add(key)
+        if neighbours := _colocated_services(key, spec):
+            unmovable |= {key, *neighbours}
+    return frozenset(unmovable)
+
+
+def _colocated_services(key: ServiceKey, spec: ServiceSpec) -> list[ServiceKey]:
+    """Return the services that a service must share a node with."""
+    names = [
+        rule.key
+        for rule in spec.dray.affinities
+        if rule.target is AffinityTarget.SERVICE and rule.required and not rule.anti
+    ]
+    return [parse_service_reference(name, key.project) for name in (*names, *spec.task.lenders)]
+
+
+class CopyState(enum.Enum):
+    """Where the data of a move is."""
+
+    COPYING = enum.auto()
+    ARRIVED = enum.auto()
+    FAILED = enum.auto()
+
+
+def list_services_with_movable_data(snapshot: Snapshot) -> set[ServiceKey]:
+    """Return the services of one replica that run alone on healthy replicated volumes."""
+    return {
+        key
+        for group in list_groups(snapshot)
+        if len(group.running_services) == 1 and not (group.unreplicated_data or _has_problem(group))
+        for key, spec in group.running_services.items()
+        if spec.mode.replicas == 1
+    }
+
+
+def mark_movable_data(view: PlacementView, services: AbstractSet[ServiceKey]) -> PlacementView:
+    """Return a view in which these services are not pinned; the given one stays valid."""
+    changed = [
+        replace(
+            node,
+            running_tasks=tuple(
+                replace(tasks, can_move_with_data=tasks.service in services)
+                for tasks in node.running_tasks
+            ),
+        )
+        for node in (view.nodes if services else ())
+        if any(tasks.service in services for tasks in node.running_tasks)
+    ]
+    return update_placement_view(view, changed) if changed else view
+
+
+def find_copy_state(context: PlanningContext, move: TaskMove) -> CopyState:
+    """Return how far the data of a move is; the replication loop stores a failure as a problem."""
+    groups = list_groups(context.snapshot)
+    group = next((g for g in groups if move.slot.service_key in g.services), None)
+    if group is not None and group.node_id == move.to_node:
+        return CopyState.ARRIVED
+    if group is None or group.node_id != move.from_node or _has_problem(group):
+        return CopyState.FAILED
+    is_late = abs(context.now_unix_s - move.since_unix_s) >= COPY_TIMEOUT_S
+    return CopyState.FAILED if is_late or context.is_down(move.from_node) else CopyState.COPYING
+
+
+def _has_problem(group: VolumeGroup) -> bool:
+    return any(volume.state.problem for volume in group.volumes)
 
 
 def add_next_moves(

@@ -1,1 +1,0 @@
-"""Filters nodes for a task by placement constraints, and gives the reason for each refusal."""

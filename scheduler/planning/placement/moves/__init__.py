@@ -1,0 +1,1 @@
+"""Plans moves that rebalance or consolidate nodes."""

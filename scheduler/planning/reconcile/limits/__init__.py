@@ -1,1 +1,0 @@
-"""Limits on starting, moving and stopping tasks: dependencies, addresses, budgets and leases."""

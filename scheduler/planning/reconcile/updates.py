@@ -1,0 +1,377 @@
+"""Connects a service's tasks to its rollout: slot statuses, canary inputs and safe revisions.
+
+In a paused update, a failed task stays where it is, for its logs and in case it recovers. Once a
+task of its slot must leave its node, the slot returns to the revision that serves. Otherwise the
+replacement would fail too, and a drain would wait for it forever.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Final
+
+from dray.model import (
+    TERMINAL_ATTEMPT_STATES,
+    AttemptReport,
+    AttemptState,
+    Health,
+    PortProtocol,
+    RestartCondition,
+    RevisionOutcome,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+    ServiceSpec,
+    has_data,
+)
+from dray.scheduler.planning.reconcile.actions import ImageNeed, StatusNote
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.slots import must_leave_node
+from dray.scheduler.planning.rollout import (
+    ACTIVE_ROLLOUT_STATES,
+    CanaryInputs,
+    RolloutStep,
+    SlotRolloutStatus,
+)
+from dray.scheduler.planning.rollout.canary import CanaryTaskHealth, split_request_counts
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import RolloutState
+
+CONFIRMATION_NOTE_PREFIX: Final = "the update waits for"
+LATE_RESPONSE_S: Final = 2.0
+UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
+
+PORT_REPORT_TIMEOUT_S: Final = (
+    30.0  # after a task's start; a node of an older release never measures
+)
+_EPHEMERAL_PORT_MIN: Final = 32_768  # Linux picks ports from here on at random
+
+_REVISIONS_SEARCHED_MAX = 1_000  # revision numbers, back from the one that is replaced
+
+
+def rollout_status_by_slot(
+    context: PlanningContext,
+    key: ServiceKey,
+    target: ServiceRevision,
+    wanted: Iterable[int],
+    stored: RolloutVerdict | None,
+) -> dict[int, SlotRolloutStatus]:
+    """Return the slots as a rollout sees them; empty if there is no rollout, and none is due."""
+    held = context.assigned_tasks.get(key, {})
+    is_open = stored is not None and stored.state in UNFINISHED_ROLLOUT_STATES
+    if not is_open and all(
+        item.task.service_revision == target for items in held.values() for item in items
+    ):
+        return {}
+    is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
+    record = context.snapshot.service_revision(key, target)
+    status_of = partial(
+        _rollout_status_of_slot,
+        context,
+        target,
+        may_pause=is_long or (record is not None and record.spec_entry.sleeps),
+        runs_once=record is not None
+        and record.spec.task.restart.condition is RestartCondition.NONE,
+        has_budget=context.snapshot.services[key].spec.dray.unavailable_max is not None,
+    )
+    views = {number: status_of(held.get(number, [])) for number in wanted}
+    for need, check in (context.observed.image_checks or {}).items():
+        if check.is_final and (need.service, need.revision) == (key, target):
+            return _fail_waiting_slots(views, f"{context.node_name(need.node_id)} {check.failure}")
+    return views
+
+
+def confirm_reports(
+    context: PlanningContext,
+    key: ServiceKey,
+    target: ServiceRevision,
+    notes: list[StatusNote],
+    slots: Iterable[int],
+    after_unix_s: float,
+) -> bool:
+    """Return whether the nodes of these slots have responded after a time; if not, ask them.
+
+    A stalled node reports no exit, so its silence does not show that a task has survived. A late
+    response adds to `notes`.
+    """
+    checks, held = context.observed.image_checks, context.assigned_tasks.get(key, {})
+    if checks is None:
+        return True
+    silent = []
+    live = (item for number in slots for item in held.get(number, ()) if not item.task.stop)
+    for node_id in {item.node_id for item in live}:
+        if context.is_down(node_id) or not context.is_registered(node_id):
+            continue
+        need, node = (
+            ImageNeed(key, target, node_id, after_unix_s),
+            context.node_observation(node_id),
+        )
+        context.image_needs.add(need)
+        if need not in checks or checks[need].failure or node is None or node.is_catching_up:
+            silent.append(context.node_name(node_id))
+    if silent and context.now_unix_s < after_unix_s + LATE_RESPONSE_S:
+        context.request_wakeup_at(after_unix_s + LATE_RESPONSE_S)
+    elif silent:
+        message = (
+            f"{CONFIRMATION_NOTE_PREFIX} {min(silent)} to confirm that its new tasks still run; "
+            f"to go on without it, use `dray node drain {min(silent)}`"
+        )
+        if (note := StatusNote(f"{key.project}/{key.service}", message)) not in notes:
+            notes.append(note)
+    return not silent
+
+
+def _fail_waiting_slots(
+    views: Mapping[int, SlotRolloutStatus], reason: str
+) -> dict[int, SlotRolloutStatus]:
+    """Return the slots after their image has proved unobtainable.
+
+    Before the first replacement a rollback changes nothing, so it happens whatever the policy says.
+    """
+    is_untouched = not any(view.has_new_task for view in views.values())
+    return {
+        number: view
+        if view.has_new_task or view.old_revision is None
+        else replace(
+            view, has_failed=True, failure_reason=reason, was_rejected_by_engine=is_untouched
+        )
+        for number, view in views.items()
+    }
+
+
+def _has_slot_data(context: PlanningContext, item: AssignedTask) -> bool:
+    """Return whether a task has named volumes, directories of its host or anonymous volumes."""
+    slot, node = item.task.slot, context.node_observation(item.node_id)
+    record = context.snapshot.service_revision(slot.service_key, item.task.service_revision)
+    has_mounts = record is None or has_data(record.spec.task.container)
+    return has_mounts or (node is not None and slot in node.anonymous_volumes)
+
+
+def _rollout_status_of_slot(
+    context: PlanningContext,
+    target: ServiceRevision,
+    items: list[AssignedTask],
+    *,
+    may_pause: bool,
+    runs_once: bool,
+    has_budget: bool,
+) -> SlotRolloutStatus:
+    """Return a slot as a rollout sees it; `may_pause` is as for `_has_attempt_failed`."""
+    live = [item for item in items if not item.task.stop]
+    new, old = [], []
+    for item in live:
+        if not context.matches_revision(item, target):
+            if not context.has_reported_final_exit(item):
+                old.append(item.task.service_revision)
+        elif not context.is_given_up(item):
+            new.append(item)
+    attempts = [attempt for item in new if (attempt := context.latest_attempt(item))]
+    failed = [attempt for attempt in attempts if _has_attempt_failed(attempt, may_pause=may_pause)]
+    has_done = False
+    if runs_once:
+        has_done = any(attempt.state is AttemptState.COMPLETED for attempt in attempts)
+        failed = [] if has_done else failed  # it had to run once, and has
+    return SlotRolloutStatus(
+        max(old, default=None),
+        bool(new),
+        has_done
+        or any(context.is_task_serving(item) for item in new)
+        or any(attempt.is_asleep for attempt in attempts),
+        bool(failed),
+        next((attempt.reason for attempt in failed if attempt.reason), ""),
+        any(attempt.state is AttemptState.REJECTED for attempt in failed),
+        needs_repair=has_budget
+        and not new
+        and any(context.observed.is_task_broken(item.task.task_id) for item in live),
+        lacks_health_check=any(
+            attempt.state is AttemptState.RUNNING and attempt.health is Health.NONE
+            for attempt in attempts
+        ),
+        has_data=any(_has_slot_data(context, item) for item in new),
+    )
+
+
+def _has_attempt_failed(attempt: AttemptReport, *, may_pause: bool) -> bool:
+    """Return whether a new task has failed at least once, even if its node restarted it.
+
+    With `may_pause`, a restart after sleeping or after a host reboot is not a failure.
+    """
+    if attempt.is_asleep:
+        return False
+    has_ended = attempt.state in TERMINAL_ATTEMPT_STATES or attempt.attempt > 1
+    if may_pause and has_ended:
+        is_over = attempt.state in TERMINAL_ATTEMPT_STATES and not attempt.next_attempt_unix_s
+        has_ended = is_over or attempt.restarts > 0
+    return has_ended or attempt.health is Health.UNHEALTHY
+
+
+def gather_canary_inputs(context: PlanningContext, record: ServiceRecord) -> CanaryInputs | None:
+    """Return a service's request counts and promotion state; None without canary updates."""
+    if record.spec.dray.canary is None or not record.spec.mode.replicas:
+        return None
+    key = ServiceKey(record.project, record.spec.name)
+    old, new = split_request_counts(
+        context.observed.request_counts.get(key, {}),
+        lambda revision: context.are_revisions_equivalent(key, revision, record.revision),
+    )
+    project = context.snapshot.projects.get(record.project)
+    step = next(
+        (
+            promotion.step
+            for promotion in (project.promotions if project else ())
+            if promotion.service == record.spec.name
+            and context.are_revisions_equivalent(key, promotion.service_revision, record.revision)
+        ),
+        0,
+    )
+    waits = _outdated_node_message(context)
+    return CanaryInputs(
+        old,
+        new,
+        bool(record.spec.dray.ingress),
+        step,
+        waits,
+        _collect_canary_task_health(context, record),
+    )
+
+
+def _collect_canary_task_health(
+    context: PlanningContext, record: ServiceRecord
+) -> CanaryTaskHealth:
+    """Return what nodes report of the new tasks that serve, compared with the old ones."""
+    key = ServiceKey(record.project, record.spec.name)
+    rollout = context.snapshot.rollouts.get(key)
+    if rollout is None or rollout.canary is None or not rollout.canary.step:
+        return CanaryTaskHealth()
+    old_ports: set[int] = set()
+    new_ports: list[set[int]] = []
+    is_unmeasured = is_healthy = has_replied = False
+    for task in (task for tasks in context.assigned_tasks.get(key, {}).values() for task in tasks):
+        attempt, usage = context.latest_attempt(task), context.observed.usage.get(task.task.task_id)
+        if attempt is None or task.task.stop or not context.is_task_serving(task):
+            continue
+        revision = task.task.service_revision
+        if context.are_revisions_equivalent(key, revision, record.revision):
+            is_healthy |= attempt.health is Health.HEALTHY
+            has_replied |= usage is not None and usage.has_replied
+            if usage is not None and usage.has_listening_ports:
+                new_ports.append(set(usage.listening_ports))
+            else:
+                age_s = context.now_unix_s - attempt.started_unix_s
+                is_unmeasured |= abs(age_s) < PORT_REPORT_TIMEOUT_S
+        elif usage is not None and context.are_revisions_equivalent(
+            key, revision, rollout.from_revision
+        ):
+            old_ports.update(usage.listening_ports)
+    needed = _ports_used_by_clients(record.spec, old_ports)
+    closed = min((port for ports in new_ports for port in needed - ports), default=0)
+    return CanaryTaskHealth(closed, is_unmeasured and bool(needed), is_healthy, has_replied)
+
+
+def _ports_used_by_clients(spec: ServiceSpec, old_ports: set[int]) -> set[int]:
+    """Return the ports that clients use: those of the old tasks that are routed or published.
+
+    Of a service that declares none, every fixed port may be in use by other services.
+    """
+    declared = {route.port for route in spec.dray.ingress}
+    declared |= {port.target for port in spec.ports if port.protocol is PortProtocol.TCP}
+    if declared:
+        return old_ports & declared
+    return {port for port in old_ports if port < _EPHEMERAL_PORT_MIN}
+
+
+def _outdated_node_message(context: PlanningContext) -> str:
+    """Return a message naming a node that is too old to split traffic; empty if there is none."""
+    for node_id, record in sorted(context.snapshot.nodes.items()):
+        node = context.node_observation(node_id)
+        if node is not None and node.info and not node.info.knows_shares:
+            return f"waits: node {record.name} runs an older release of dray without canary updates"
+    return ""
+
+
+def with_safe_rollback_target(snapshot: Snapshot, rollout: RolloutVerdict) -> RolloutVerdict:
+    """Return a rollout that goes back to the last revision that served, if its origin has failed.
+
+    A canary keeps its origin: those tasks get the rest of the traffic.
+    """
+    if rollout.state is not RolloutState.RUNNING or rollout.canary is not None:
+        return rollout
+    origin = snapshot.service_revision(rollout.service, rollout.from_revision)
+    if origin is None or origin.outcome is not RevisionOutcome.FAILED:
+        return rollout
+    for number in range(
+        rollout.to_revision - 1, max(0, origin.revision - _REVISIONS_SEARCHED_MAX), -1
+    ):
+        record = snapshot.service_revision(rollout.service, ServiceRevision(number))
+        if record is not None and record.outcome is RevisionOutcome.SERVED:
+            is_same_kind = record.spec.mode.kind is origin.spec.mode.kind
+            return replace(rollout, from_revision=record.revision) if is_same_kind else rollout
+    return rollout
+
+
+@dataclass(slots=True)
+class RevisionFallback:
+    """The slots that return to an earlier revision.
+
+    Attributes:
+        revision_by_slot: That revision, by slot.
+        failed_tasks: Their failed tasks that end now, because the slot has an earlier task as well.
+    """
+
+    revision_by_slot: dict[int, ServiceRevision] = field(default_factory=dict)
+    failed_tasks: list[AssignedTask] = field(default_factory=list)
+
+    def without_failed_tasks(
+        self, held: Mapping[int, list[AssignedTask]]
+    ) -> Mapping[int, list[AssignedTask]]:
+        """Return a service's tasks by slot, except for those that end now."""
+        if not self.failed_tasks:
+            return held
+        ending = {item.task.task_id for item in self.failed_tasks}
+        return {
+            number: [item for item in items if item.task.task_id not in ending]
+            for number, items in held.items()
+        }
+
+
+def find_revision_fallback(
+    context: PlanningContext,
+    key: ServiceKey,
+    step: RolloutStep,
+    views: Mapping[int, SlotRolloutStatus],
+) -> RevisionFallback:
+    """Return the slots of a paused update that must not get another task of its target."""
+    fallback = RevisionFallback()
+    if step.verdict is None or step.verdict.state is not RolloutState.PAUSED:
+        return fallback
+    live = {
+        number: [item for item in items if not item.task.stop]
+        for number, items in context.assigned_tasks.get(key, {}).items()
+        if number in views
+    }
+    earlier = (
+        item.task.service_revision
+        for items in live.values()
+        for item in items
+        if context.is_task_serving(item)
+        and not context.matches_revision(item, step.target_service_revision)
+    )
+    serving = max(earlier, default=None)
+    failed_slots = frozenset(step.verdict.failed_slots)
+    for number, items in live.items():
+        view = views[number]
+        revision = view.old_revision or (serving if number in failed_slots else None)
+        new = [
+            item for item in items if context.matches_revision(item, step.target_service_revision)
+        ]
+        if revision is None or view.is_new_task_healthy or not new:
+            continue
+        is_known = context.snapshot.service_revision(key, revision) is not None
+        if is_known and any(must_leave_node(context, item) for item in items):
+            fallback.revision_by_slot[number] = revision
+            fallback.failed_tasks += new if view.old_revision is not None else ()
+    return fallback
