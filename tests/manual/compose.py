@@ -12,12 +12,8 @@ from typing import Any, Final
 from dray.compose.changes.diff import compose_path_of
 from dray.compose.changes.effects import ChangeRule as Effect
 from dray.compose.changes.effects import TaskImpact, find_change_rule
-from dray.compose.schema.support import (
-    KEY_SUPPORT_TABLE,
-    VALUE_SUPPORT_TABLE,
-    KeySupport,
-    SupportStatus,
-)
+from dray.compose.schema.support import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE
+from dray.compose.schema.value_types import KeySupport, SupportStatus
 from dray.model import ProjectSpec
 from tests.manual.markdown import table
 

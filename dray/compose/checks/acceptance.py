@@ -26,8 +26,9 @@ from dray.compose.checks.exposure import (
     route_problem,
 )
 from dray.compose.checks.placeholders import find_placeholder_errors
-from dray.compose.project.extensions.xdray import X_DRAY_KEY, suggest_alternative
+from dray.compose.project.extensions.xdray import suggest_alternative
 from dray.compose.schema.support import find_unapplied_keys
+from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.model import (
     GLOBAL_KINDS,
     AffinityTarget,

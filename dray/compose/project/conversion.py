@@ -30,12 +30,13 @@ from dray.compose.project.rewrites.pre_start import with_pre_start_jobs
 from dray.compose.project.service import convert_service, find_awaited_jobs
 from dray.compose.schema.support import (
     ENCRYPTED_OPTION,
-    SupportStatus,
     UnappliedKey,
     find_key_support,
     find_unapplied_keys,
     unknown_key_at,
 )
+from dray.compose.schema.value_types import SupportStatus
+from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.compose.types import Build, Position, Problem
 from dray.errors import DrayError
 from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
@@ -151,7 +152,7 @@ def _find_unapplied_compose_keys(canonical: CanonicalView) -> list[UnappliedKey]
     return [
         finding
         for finding in find_unapplied_keys(canonical.config)
-        if not (finding.is_unknown and xdray.X_DRAY_KEY in finding.path)
+        if not (finding.is_unknown and X_DRAY_KEY in finding.path)
     ]
 
 
@@ -269,7 +270,7 @@ def _convert_project(
     name = _parse_project_name(root.child("name"))
     root.child("include").mark_as_read()
     raw_name = root.child("name").as_str() or name
-    extensions = xdray.convert_project_extensions(root.child(xdray.X_DRAY_KEY))
+    extensions = xdray.convert_project_extensions(root.child(X_DRAY_KEY))
     services = root.child("services").entries()
     awaited = find_awaited_jobs(services, awaited_by_disabled)
     is_stack = is_stack or any(cursor.child("deploy").is_set for _, cursor in services)

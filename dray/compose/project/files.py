@@ -5,9 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from dray.compose.project.extensions.xdray import X_DRAY_KEY, convert_shared_with
+from dray.compose.project.extensions.xdray import convert_shared_with
 from dray.compose.project.networks import is_external
 from dray.compose.project.reader import ConfigCursor
+from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
 from dray.model import ConfigSpec, SecretSpec, VolumeSpec
 

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from dray.compose.project.extensions.xdray import X_DRAY_KEY
 from dray.compose.project.reader import Path
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE
-from dray.compose.schema.support import KeySupport, SupportStatus, find_key_support
-from dray.compose.schema.value_types import NAME_PATTERN, ValueType
+from dray.compose.schema.support import find_key_support
+from dray.compose.schema.value_types import NAME_PATTERN, KeySupport, SupportStatus, ValueType
 from dray.compose.schema.xdray_keys import (
     LIST_LENGTH_MAX,
     MOUNT_KEYS,
@@ -21,6 +20,7 @@ from dray.compose.schema.xdray_keys import (
     RESOURCE_KEYS_BY_SECTION,
     RESOURCE_SECTIONS,
     SERVICE_KEYS,
+    X_DRAY_KEY,
     X_DRAY_VERSION,
     KeySpec,
     XDrayValueKind,

@@ -6,7 +6,8 @@ from dray.scheduler.planning.placement.columns.cluster import (
     update_placement_view,
 )
 from dray.scheduler.planning.placement.columns.request import ColocationGroup, TaskGroup
-from dray.scheduler.planning.placement.moves.plan import Move, MoveGoal, MovePlan, plan_moves
+from dray.scheduler.planning.placement.moves.balancing import Move
+from dray.scheduler.planning.placement.moves.plan import MoveGoal, MovePlan, plan_moves
 from dray.scheduler.planning.placement.node import (
     NodeClass,
     PlacementNode,

@@ -22,7 +22,8 @@ from dray.model import (
     ServiceKey,
     ServiceRecord,
 )
-from dray.scheduler.planning.reconcile.inputs.planning_context import AssignedTask, PlanningContext
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.views import RolloutState
 
 __all__ = ["WAIT_PREFIX", "unmet_dependency_for_start", "unmet_dependency_for_update"]

@@ -46,7 +46,8 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.global_slots import global_slot_nodes
-from dray.scheduler.planning.reconcile.inputs.planning_context import AssignedTask, PlanningContext
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import (
     ServicePlan,
     plan_service,

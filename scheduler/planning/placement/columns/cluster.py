@@ -1,4 +1,4 @@
-"""Builds and incrementally updates `PlacementView`: node resources as numpy columns for placement."""
+"""Builds and incrementally updates `PlacementView`: node resources as numpy columns."""
 
 from __future__ import annotations
 

@@ -10,7 +10,8 @@ import pytest
 
 from dray.cli.context import Context
 from dray.compose import Build, Loaded
-from dray.compose.schema.support import KEY_SUPPORT_TABLE, SupportStatus
+from dray.compose.schema.support import KEY_SUPPORT_TABLE
+from dray.compose.schema.value_types import SupportStatus
 from dray.deploy.images.build_command import (
     make_build_command,
     order_builds_by_dependency,

@@ -8,7 +8,8 @@ from typing import Any, Final
 import pytest
 
 from dray.compose import Loaded, LoadRequest, load
-from dray.compose.schema.support import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE, SupportStatus
+from dray.compose.schema.support import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE
+from dray.compose.schema.value_types import SupportStatus
 from dray.errors import InvalidRequest
 from dray.scheduler.commands.core.rules.checks import check_project
 from tests.compose_cases.files import FOLDER, MemoryFiles

@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from dray.access.allowances import FLAG_ITEMS, VALUE_ITEMS, check_allowances
-from dray.compose.schema.support import KEY_SUPPORT_TABLE, SupportStatus
+from dray.compose.schema.support import KEY_SUPPORT_TABLE
+from dray.compose.schema.value_types import SupportStatus
 from dray.model import Logging, ProjectSpec
 from dray.scheduler.access.core.policy.enforcement import list_unmet_needs
 from dray.scheduler.access.core.policy.fields import RULES_BY_CLASS, Need, find_needs

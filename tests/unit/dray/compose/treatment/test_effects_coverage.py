@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from dray.compose.schema.support import KEY_SUPPORT_TABLE, SupportStatus
+from dray.compose.schema.support import KEY_SUPPORT_TABLE
+from dray.compose.schema.value_types import SupportStatus
 from tests.unit.dray.compose.treatment import test_effects as runtime
 from tests.unit.dray.compose.treatment import test_effects_daemons as daemons
 from tests.unit.dray.compose.treatment import test_effects_loader as loader

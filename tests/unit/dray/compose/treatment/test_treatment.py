@@ -9,12 +9,8 @@ import pytest
 
 from dray.compose.project.reader import Path
 from dray.compose.schema.keys import key_paths
-from dray.compose.schema.support import (
-    KEY_SUPPORT_TABLE,
-    VALUE_SUPPORT_TABLE,
-    SupportStatus,
-    find_key_support,
-)
+from dray.compose.schema.support import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE, find_key_support
+from dray.compose.schema.value_types import SupportStatus
 from tests.compose_views import a_config, project_of
 
 # Rows beyond the keys of files: names that people choose, items of lists, and what only the
