@@ -9,8 +9,8 @@ runs with the first; 3.6 runs with the second, which earlier releases let go sta
 
 So the releases that wrote a database decide whether it needs a repair, not the one that starts
 with it, and etcd's own repairs are partial. 3.5.26 drops former members, but rewrites a stale
-record only when that member restarts. 3.6 only marks promoted learners as voters. dray therefore
-compares the two lists before every start, and writes only if they differ.
+record only when that member restarts. 3.6 keeps former members, and may exit over stale learners.
+dray therefore compares the two lists before every start, and writes only if they differ.
 """
 
 from __future__ import annotations

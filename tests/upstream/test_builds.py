@@ -14,6 +14,7 @@ from tests.lab.fixtures import LabFactory
         ("docker-29", "dockerd --version", "version 29.6."),
         ("docker-29", "docker --version", "version 29."),
         ("docker-cli-28", "docker -H unix:///dev/null version", " 1.51"),  # 28.3's API version
+        ("etcd-3.5", "etcdutl version", "version: 3.5."),
         ("etcd-3.6", "etcd --version", "Version: 3.6."),
         ("etcd-3.6", "etcdctl version", "version: 3.6."),
         ("etcd-3.6", "etcdutl version", "version: 3.6."),

@@ -44,6 +44,7 @@ def etcd(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
     programs = {
         "3.4": releases.root_of("bookworm") / "usr/bin/etcd",
         "3.5": releases.root_of("trixie") / "usr/bin/etcd",
+        "3.5.37": upstream.build("etcd-3.5") / "etcd",
         "3.6": upstream.build("etcd-3.6") / "etcd",
     }
     directories = {version: tmp_path_factory.mktemp("etcd") for version in programs}
@@ -290,15 +291,13 @@ def test_space_is_reclaimed_on_all_members(
         wait_until_writable(managers)
 
 
-def test_etcd_alone_does_not_repair_every_record(
-    tmp_path: Path, etcd: dict[str, Path], current_etcd: Path
-) -> None:
+def test_3_5_26_does_not_repair_every_record(tmp_path: Path, etcd: dict[str, Path]) -> None:
     """This is why dray compares the member lists before it starts any release."""
     with machines(tmp_path, 2) as (first, second):
         create_cluster([first, second], etcd["3.5"])
         for manager in (second, first):
             stop_after_commit(manager)
-            manager.etcd_directory = current_etcd
+            manager.etcd_directory = etcd["3.5.37"]
             manager.start(as_daemon=manager is second)
             wait_until_writable([first, second])
         stop_after_commit(first)

@@ -6,8 +6,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
-from dray.scheduler.planning.reconcile.dependencies import WAIT_PREFIX
-
 from dray.model import (
     JOB_KINDS,
     ONLY_BY_HAND,
@@ -19,7 +17,8 @@ from dray.model import (
     ServiceRecord,
 )
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.run_progress import START_GRACE_S, is_run_outdated
+from dray.scheduler.planning.reconcile.dependencies import WAIT_PREFIX
+from dray.scheduler.planning.reconcile.jobs import START_GRACE_S, is_run_outdated
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState, SlotState, Task

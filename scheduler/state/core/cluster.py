@@ -14,8 +14,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.scheduler.planning.reconcile.updates import CONFIRMATION_NOTE_PREFIX
-
 from dray.cluster.crash_loops import is_looping, required_stable_uptime_s, restart_count
 from dray.cluster.node_messages import REBOOTED_REASON, PullProgress
 from dray.model import (
@@ -49,6 +47,7 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY_NOTE_SUFFIX
+from dray.scheduler.planning.reconcile.updates import CONFIRMATION_NOTE_PREFIX
 from dray.scheduler.state.core.blockers import (
     describe_dead_dependency,
     describe_stuck_runs,

@@ -9,10 +9,9 @@ import dataclasses
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dray.compose.checks.exposure import PortListeners, find_route_conflicts
-
 from dray.cluster.ingress import is_public, with_ports_of_proxy
 from dray.cluster.node_messages import IngressTarget
+from dray.compose.checks.exposure import PortListeners, find_route_conflicts
 from dray.errors import AlreadyExists, ResourceExhausted
 from dray.model import (
     IngressRoute,

@@ -16,8 +16,6 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from dray.scheduler.planning.placement.eligibility import may_be_eligible
-
 from dray.errors import ResourceExhausted
 from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceSpec
 from dray.scheduler.access.core.permissions import matches_project_patterns, may_change
@@ -27,6 +25,7 @@ from dray.scheduler.commands.core.rules.published_ports import (
     INGRESS_UNITS,
     measure_ingress_usage,
 )
+from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.units import format_bytes, format_cpus
