@@ -93,14 +93,16 @@ async def run_process(
 class Worker:
     """A process with pipes for its input and output. Leaving its context kills it."""
 
-    def __init__(self, process: Process, *, kills_group: bool) -> None:
+    def __init__(self, process: Process, error_bytes_max: int, *, kills_group: bool) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
         self.process = process
         self.stdin = process.stdin
         self.stdout = process.stdout
         self._kills_group = kills_group
-        self._errors = asyncio.create_task(_read_tail(process.stderr), name="errors of a worker")
+        self._errors = asyncio.create_task(
+            _read_tail(process.stderr, error_bytes_max), name="errors of a worker"
+        )
 
     @classmethod
     async def start(
@@ -109,6 +111,7 @@ class Worker:
         *,
         stderr: Stream = PIPE,
         line_bytes_max: int = _READ_BYTES,
+        error_bytes_max: int = ERROR_BYTES_MAX,
         kills_group: bool = False,
         **options: Unpack[Options],
     ) -> Self:
@@ -117,7 +120,7 @@ class Worker:
         process = await start_process(
             argv, stdin=PIPE, stdout=PIPE, stderr=stderr, line_bytes_max=line_bytes_max, **options
         )
-        return cls(process, kills_group=kills_group)
+        return cls(process, error_bytes_max, kills_group=kills_group)
 
     async def finish(self, output_bytes_max: int = 0) -> ProgramResult:
         """Close its input and wait until it exits.
@@ -147,10 +150,10 @@ class Worker:
             self._errors.cancel()
 
 
-async def _read_tail(stream: asyncio.StreamReader | None) -> bytes:
+async def _read_tail(stream: asyncio.StreamReader | None, bytes_max: int) -> bytes:
     tail = b""
     while stream is not None and (chunk := await stream.read(_READ_BYTES)):
-        tail = (tail + chunk)[-ERROR_BYTES_MAX:]
+        tail = (tail + chunk)[-bytes_max:]
     return tail
 
 

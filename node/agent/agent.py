@@ -99,6 +99,7 @@ from dray.node.runtime.interface import (
 from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.capture import PauseRegistry
 from dray.node.volumes.keeping import VolumeKeeping
+from dray.utils.backoff import Backoff
 from dray.views import LogQuery
 
 __all__ = ["ADOPTION_WAIT_S", "Agent", "AgentDependencies", "AgentSettings"]
@@ -113,6 +114,7 @@ EXIT_REPORT_HOLD_S: Final = (
 # How long clients go on using an endpoint after all name servers and VIP tables have dropped it:
 # the TTL of their cached answers, and connections that are being made meanwhile.
 _CLIENT_DNS_CACHE_S: Final = RECORD_TTL_S + 0.5
+_ADOPTION_BACKOFF: Final = Backoff(first_s=0.2, max_s=5.0)
 _PUBLISH_DEBOUNCE_S: Final = 0.01
 _CACHED_SPECS_MAX: Final = 2_000  # revisions of services that are kept from one stream
 _T = TypeVar("_T")
@@ -747,14 +749,14 @@ class Agent:
     async def _call_with_retry(self, call: Callable[[ClusterId], Awaitable[_T]]) -> _T:
         """Call the engine, retrying with backoff while it is unreachable."""
         assert self.cluster_id is not None
-        delay_s = 0.2
+        delay_s = _ADOPTION_BACKOFF.first_s
         while True:
             try:
                 return await call(self.cluster_id)
             except (Unavailable, DeadlineExceeded) as error:
                 self._parts.log.warning("docker is unreachable", error=str(error))
             await self._clock.sleep(delay_s)
-            delay_s = min(2 * delay_s, 5.0)
+            delay_s = _ADOPTION_BACKOFF.step_after_s(delay_s)
 
     # ---- events of the engine --------------------------------------------------------------------
 

@@ -23,7 +23,7 @@ from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.guard.guard import GuardedTask
 from dray.node.guard.process import STOP_GRACE_S
 from dray.node.runtime.core.signals import signal_number
-from dray.node.system.signals import ChangeSignal
+from dray.node.system.signals import ChangeSignal, wait_at_most
 
 __all__ = ["OVERDUE_REMAINING_S", "NullGuard", "SingletonGuard", "SingletonLeaseManager"]
 
@@ -202,9 +202,7 @@ class SingletonLeaseManager:
                     self._leases_changed.notify()
                 self._requested_task_ids, self._requested_at_s = claimed, now_s
                 return self._leases.build_request(now_s, is_complete=self._has_claimed_all_running)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(left_s if claimed else None):
-                    await self._tasks.changed.wait(number)
+            await wait_at_most(self._tasks.changed.wait(number), left_s if claimed else None)
 
     def apply_lease_reply(self, reply: GrantReply) -> None:
         """Apply the leader's reply to a lease request."""
@@ -228,9 +226,7 @@ class SingletonLeaseManager:
             wait_s = min(held.values()) - OVERDUE_REMAINING_S if held else None
             if wait_s is not None and wait_s <= 0:
                 return list(held)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._leases_changed.wait(number)
+            await wait_at_most(self._leases_changed.wait(number), wait_s)
 
     def extend_leases(self, task_ids: Iterable[TaskId], until_s: float) -> None:
         """Apply any manager's renewal, except to leases that may have passed to another task."""

@@ -13,6 +13,8 @@ from __future__ import annotations
 
 import sys
 
+from dray.node.system.signals import wait_at_most
+
 if __name__ == "__main__":
     sys.modules["ssl"] = None  # type: ignore[assignment]  # asyncio does without, and it takes 2 MB
 
@@ -143,9 +145,7 @@ class _ServerProcess:
             if not _has_entries(handover_paths.clients_dir):
                 handover_socket.release()
                 return
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ORPHAN_POLL_INTERVAL_S):
-                    await self._handover_ended.wait()
+            await wait_at_most(self._handover_ended.wait(), ORPHAN_POLL_INTERVAL_S)
             self._handover_ended.clear()
         await self._server.stop_gracefully()
 

@@ -42,6 +42,7 @@ from dray.node.dns.core.upstream import (
 )
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query
 from dray.node.dns.tcp_framing import receive_message, send_message
+from dray.node.system.signals import cancel_and_wait
 
 __all__ = ["NEXT_SERVER_DELAY_S", "Forwarder", "PendingQuery", "is_loop_probe"]
 
@@ -272,9 +273,7 @@ class Forwarder:
                     failed = response or failed
             return failed
         finally:
-            for task in running:
-                task.cancel()
-            await asyncio.gather(*running, return_exceptions=True)
+            await cancel_and_wait(*running)
 
     def _iter_attempts(self) -> Iterator[_UpstreamServer]:
         """Yield the servers to ask, in order; those that did not answer lately come last."""

@@ -20,6 +20,7 @@ from dray.errors import Unavailable
 from dray.node.dns.handover import HandoverPaths
 from dray.node.dns.sockets import BoundSockets
 from dray.node.system.systemd import wrap_in_systemd_scope
+from dray.utils.processes import start_process, stop_process
 
 __all__ = ["spawn_server_process"]
 
@@ -59,9 +60,7 @@ async def spawn_server_process(
         try:
             yield process, daemon_end
         finally:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
+            await stop_process(process)
 
 
 async def _start_detached(command: tuple[str, ...], inherited_fds: tuple[int, ...]) -> None:
@@ -80,8 +79,6 @@ async def _start_process(
     command: tuple[str, ...], inherited_fds: tuple[int, ...]
 ) -> asyncio.subprocess.Process:
     try:
-        return await asyncio.create_subprocess_exec(
-            *command, stdin=asyncio.subprocess.DEVNULL, pass_fds=inherited_fds
-        )
+        return await start_process(command, pass_fds=inherited_fds)
     except OSError as error:
         raise Unavailable(f"the DNS server failed to start: {error.strerror}") from error

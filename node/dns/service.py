@@ -13,7 +13,6 @@ is missing while a restarted daemon's gossip and agent are still loading.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import itertools
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -32,6 +31,9 @@ from dray.node.dns.handover import HandoverPaths, PreviousServer, find_previous_
 from dray.node.dns.process import spawn_server_process
 from dray.node.dns.sockets import BoundSockets, bind_sockets
 from dray.node.interfaces import ViewSource
+from dray.node.system.signals import wait_at_most
+from dray.utils.backoff import Backoff
+from dray.utils.polling import poll
 from dray.views import DnsAnswer, DnsQuery
 
 __all__ = ["HandoverPaths", "NodeDns"]
@@ -52,8 +54,7 @@ CATCH_UP_TIMEOUT_S: Final = (
 )
 HANDOVER_TIMEOUT_S: Final = 20.0  # a server that cannot start holds up no task for longer
 CATCH_UP_POLL_INTERVAL_S: Final = 0.05
-RESTART_BACKOFF_S: Final = 0.1
-RESTART_BACKOFF_MAX_S: Final = 5.0
+RESTART_BACKOFF: Final = Backoff(first_s=0.1, max_s=5.0)
 
 
 class NodeDns:
@@ -119,9 +120,7 @@ class NodeDns:
 
     async def wait_for_handover(self) -> None:
         """Wait until a previous daemon's server is replaced: it fails queries of new containers."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(HANDOVER_TIMEOUT_S):
-                await self._handover_done.wait()
+        await wait_at_most(self._handover_done.wait(), HANDOVER_TIMEOUT_S)
 
     async def explain(self, query: DnsQuery) -> DnsAnswer:
         """Return the server's response to a query, and the reasons for it.
@@ -170,15 +169,13 @@ class NodeDns:
         """
         bound = await self._inherit_or_bind_sockets()
         self._bound_sockets = bound
-        backoff_s = RESTART_BACKOFF_S
+        backoff_s = RESTART_BACKOFF.first_s
         try:
             while True:
                 started_s = self._clock.monotonic_s()
                 status = await self._run_server_process(bound)
                 was_stable = self._clock.monotonic_s() - started_s >= BACKOFF_RESET_AFTER_S
-                backoff_s = (
-                    RESTART_BACKOFF_S if was_stable else min(2 * backoff_s, RESTART_BACKOFF_MAX_S)
-                )
+                backoff_s = RESTART_BACKOFF.step_after_s(0.0 if was_stable else backoff_s)
                 self._log.warning("DNS server exited", status=status)
                 await self._clock.sleep(backoff_s)
         finally:
@@ -266,14 +263,14 @@ class NodeDns:
 
         Once they are loaded, what is still missing has stopped, and the old server's data is stale.
         """
-        ends_at_s = self._clock.monotonic_s() + CATCH_UP_TIMEOUT_S
         services = set(previous.services)
-        while self._clock.monotonic_s() < ends_at_s and not self._is_loaded():
+        async for _ in poll(self._clock, CATCH_UP_POLL_INTERVAL_S, CATCH_UP_TIMEOUT_S):
+            if self._is_loaded():
+                return
             view = self._view_source.view()
             services = {service for service in services if not view.endpoints(service)}
             if not services and previous.client_addresses <= self._clients.keys():
                 return
-            await self._clock.sleep(CATCH_UP_POLL_INTERVAL_S)
 
     async def _stream_service_updates(
         self, writer: asyncio.StreamWriter, view: FactView, sent: DeltaEncoder

@@ -11,7 +11,6 @@ import json
 import os
 import signal
 import struct
-import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
@@ -20,6 +19,7 @@ from dray.cluster.replication import HeldLeases, LeaseAssignment, WitnessAddress
 from dray.errors import Unavailable
 from dray.node.fence.core import DurableState
 from dray.node.system.files import read_file, write_file
+from dray.utils.polling import poll_blocking
 
 __all__ = [
     "MESSAGE_BYTES_MAX",
@@ -148,11 +148,10 @@ def kill_process(files: RunFiles) -> None:
     Raises:
         Unavailable: It does not exit.
     """
-    deadline_at_s = time.monotonic() + KILL_TIMEOUT_S
-    while (pid := find_process(files)) is not None:
-        if time.monotonic() > deadline_at_s:
-            raise Unavailable(f"the volume fence (process {pid}) does not exit", retryable=True)
+    for _ in poll_blocking(_KILL_POLL_INTERVAL_S, KILL_TIMEOUT_S):
+        if (pid := find_process(files)) is None:
+            return
         if pid > 0:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        time.sleep(_KILL_POLL_INTERVAL_S)
+    raise Unavailable(f"the volume fence (process {pid}) does not exit", retryable=True)

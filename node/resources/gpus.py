@@ -15,6 +15,8 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from dray.model import Gpu
+from dray.utils.processes import Worker
+from dray.utils.programs import STDOUT
 
 __all__ = [
     "GPUS_MAX",
@@ -91,33 +93,17 @@ class NvidiaGpus:
 
     async def _query_smi(self, tool: str) -> GpuReading:
         try:
-            process = await asyncio.create_subprocess_exec(
-                tool,
-                *_SMI_QUERY_ARGUMENTS,
-                stdin=asyncio.subprocess.DEVNULL,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=asyncio.subprocess.STDOUT,
-            )
-        except OSError as error:
-            return GpuReading(problem=f"{tool} cannot be run: {error.strerror}")
-        assert process.stdout is not None
-        try:
-            async with asyncio.timeout(SMI_TIMEOUT_S):
-                output = b""
-                while chunk := await process.stdout.read(_OUTPUT_BYTES_MAX):
-                    output = (output + chunk)[:_OUTPUT_BYTES_MAX]
-                status = await process.wait()
+            worker = await Worker.start((tool, *_SMI_QUERY_ARGUMENTS), stderr=STDOUT)
+            async with worker, asyncio.timeout(SMI_TIMEOUT_S):
+                result = await worker.finish(_OUTPUT_BYTES_MAX)
         except TimeoutError:
             return GpuReading(problem=f"{tool} timed out: check for driver errors in dmesg")
-        finally:
-            if process.returncode is None:
-                process.kill()
-                await process.wait()
-        text = output.decode(errors="replace")
-        if status != 0:
-            words = " ".join(text.split())[:200]
-            return GpuReading(problem=f"{tool} failed with exit code {status}: {words}")
-        return GpuReading(parse_smi_output(text))
+        except OSError as error:
+            return GpuReading(problem=f"{tool} cannot be run: {error.strerror}")
+        if result.status != 0:
+            words = " ".join(result.text.split())[:200]
+            return GpuReading(problem=f"{tool} failed with exit code {result.status}: {words}")
+        return GpuReading(parse_smi_output(result.text))
 
 
 def parse_smi_output(text: str) -> tuple[Gpu, ...]:

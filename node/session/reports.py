@@ -50,6 +50,7 @@ from dray.node.runtime.core.volumes import (
 )
 from dray.node.runtime.interface import Runtime, Volume
 from dray.node.system.faults import FaultRegistry
+from dray.node.system.signals import wait_at_most
 from dray.views import Orphan
 
 ATTEMPT_REPORT_DEBOUNCE_S: Final = (
@@ -235,9 +236,9 @@ class StatusReporter:
                 if (report := VolumeReport(True, tuple(marked))) != sent:
                     await send(report)
                     sent = report
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(VOLUME_REPORT_INTERVAL_S):
-                    await self._wait_for_volume_change(number, inspector)
+            await wait_at_most(
+                self._wait_for_volume_change(number, inspector), VOLUME_REPORT_INTERVAL_S
+            )
 
     async def _wait_for_volume_change(
         self, number: int, inspector: AnonymousVolumeInspector

@@ -10,7 +10,8 @@ import socket
 from collections.abc import AsyncIterator
 from typing import Final
 
-from dray.utils.timeouts import cleanup_timeout
+from dray.utils.processes import run_process
+from dray.utils.programs import DEVNULL
 
 __all__ = ["HostShutdownKind", "detect_host_shutdown", "extend_stop_timeout", "parse_shutdown_job"]
 
@@ -37,23 +38,12 @@ _SHUTDOWN_KIND_BY_TARGET: Final = {
 
 async def detect_host_shutdown() -> HostShutdownKind | None:
     """Return the kind of host shutdown; None if there is none or systemd does not respond."""
+    argv = ("systemctl", "list-jobs", "--plain", "--no-legend", "--no-pager")
     try:
-        process = await asyncio.create_subprocess_exec(
-            *("systemctl", "list-jobs", "--plain", "--no-legend", "--no-pager"),
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.DEVNULL,
-        )
-    except OSError:
+        jobs = await run_process(argv, timeout_s=SYSTEMCTL_TIMEOUT_S, stderr=DEVNULL)
+    except OSError:  # includes the timeout
         return None
-    try:
-        async with cleanup_timeout(SYSTEMCTL_TIMEOUT_S):
-            jobs, _ = await process.communicate()
-    except TimeoutError:
-        process.kill()
-        await process.wait()
-        return None
-    return parse_shutdown_job(jobs.decode(errors="replace"))
+    return parse_shutdown_job(jobs.text)
 
 
 def parse_shutdown_job(jobs: str) -> HostShutdownKind | None:

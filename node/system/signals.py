@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+from collections.abc import Awaitable
 from typing import Any
 
 
@@ -39,3 +41,12 @@ async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
     for task in started:
         task.cancel()
     await asyncio.gather(*started, return_exceptions=True)
+
+
+async def wait_at_most(waiting: Awaitable[object], timeout_s: float | None) -> bool:
+    """Return whether a wait has ended in time; None: there is no timeout."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await waiting
+        return True
+    return False

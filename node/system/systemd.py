@@ -5,9 +5,10 @@ from __future__ import annotations
 import contextlib
 import secrets
 import shutil
-import subprocess
 from pathlib import Path
 from typing import Final
+
+from dray.utils.programs import run_program
 
 __all__ = ["start_detached", "wrap_in_systemd_scope"]
 
@@ -48,7 +49,7 @@ def start_detached(command: tuple[str, ...], name: str, description: str) -> boo
         description: The scope's description.
     """
     for candidate in dict.fromkeys((wrap_in_systemd_scope(command, name, description), command)):
-        with contextlib.suppress(OSError, subprocess.SubprocessError):
-            subprocess.run(candidate, check=True, stdin=subprocess.DEVNULL, timeout=START_TIMEOUT_S)
+        with contextlib.suppress(OSError):
+            run_program(candidate, timeout_s=START_TIMEOUT_S, stdout=None, stderr=None, check=True)
             return True
     return False

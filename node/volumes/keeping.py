@@ -24,7 +24,7 @@ from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_PROJECT,
 )
 from dray.node.runtime.interface import Runtime
-from dray.node.system.signals import ChangeSignal
+from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.utils.atomic_files import write_file
 
 __all__ = ["VolumeKeeping"]
@@ -92,9 +92,7 @@ class VolumeKeeping:
             if failure and failure != problem:
                 self._log.warning("protection of volumes is out of date", error=failure)
             problem = failure
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(CHECK_INTERVAL_S):
-                    await self._volumes_changed.wait(number)
+            await wait_at_most(self._volumes_changed.wait(number), CHECK_INTERVAL_S)
 
     async def _apply_changes(self, cluster_id: ClusterId) -> None:
         order, self._order = self._order, None

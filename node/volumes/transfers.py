@@ -32,12 +32,14 @@ from dray.node.volumes.directories import (
     resolve_volume_directory,
 )
 from dray.utils.priority import wrap_as_helper
+from dray.utils.processes import Worker
 from dray.views import VolumeTarget
 from dray.volume_archive.entries import MANIFEST_HEADER
 
 __all__ = ["VolumeTransfers", "copy_directory", "remove_directory"]
 
 CHUNK_BYTES: Final = 65_536
+_REPORT_BYTES_MAX: Final = 1024**2  # a worker's error is one line of JSON, with whole paths
 _CANCELLED_TIMEOUT_S: Final = 2.0  # for cleaning up; the daemon may be stopping
 # UTF-8 mode: the names of files are decoded alike on all nodes, whatever their locale.
 _WORKER_COMMAND: Final = (sys.executable, "-P", "-X", "utf8", "-m", "dray.node.volumes.worker")
@@ -116,7 +118,6 @@ class VolumeTransfers:
         with self.lock(target.name):
             location = await self._locate_volume(target.name)
             async with _run_worker("manifest" if is_manifest else "archive", location) as process:
-                assert process.stdout is not None
                 while piece := await process.stdout.read(CHUNK_BYTES):
                     yield piece
 
@@ -316,7 +317,6 @@ async def copy_directory(source: str, target: str) -> None:
 
     async def read_archive() -> AsyncGenerator[bytes, None]:
         async with _run_worker("archive", location) as reader:
-            assert reader.stdout is not None
             while piece := await reader.stdout.read(CHUNK_BYTES):
                 yield piece
 
@@ -341,7 +341,7 @@ async def remove_directory(path: str) -> None:
 @contextlib.asynccontextmanager
 async def _run_worker(
     action: str, location: _VolumeLocation, staging: str = ""
-) -> AsyncIterator[asyncio.subprocess.Process]:
+) -> AsyncIterator[Worker]:
     """Run a worker, and wait for it when the block ends; if the block fails it is killed.
 
     Raises:
@@ -349,39 +349,27 @@ async def _run_worker(
     """
     arguments = (action, location.directory, *map(str, location.owner_offset), staging)
     command = await asyncio.to_thread(wrap_as_helper, (*_WORKER_COMMAND, *arguments))
-    pipe = asyncio.subprocess.PIPE
     try:
-        process = await asyncio.create_subprocess_exec(
-            *command, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
+        worker = await Worker.start(
+            command, error_bytes_max=_REPORT_BYTES_MAX, start_new_session=True
         )
     except OSError as error:
         raise FailedPrecondition(f"cannot start the volume copy process: {error}") from error
-    assert process.stdin is not None
-    try:
-        yield process
-        process.stdin.close()
-        _, report = await process.communicate()
-    except BaseException:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        process.stdin.close()
-        await process.communicate()
-        raise
-    if process.returncode:
-        last_line = report.decode(errors="replace").strip().rpartition("\n")[2]
+    async with worker:
+        yield worker
+        result = await worker.finish()
+    if result.status:
+        last_line = result.errors.strip().rpartition("\n")[2]
         try:
             code, message = json.loads(last_line)
         except ValueError:
-            cause = last_line[:300] or f"exit status {process.returncode}"
+            cause = last_line[:300] or f"exit status {result.status}"
             raise FailedPrecondition(f"the volume copy process failed: {cause}") from None
         raise DrayError(message, code=ErrorCode(code))
 
 
-async def _write_worker_stdin(
-    process: asyncio.subprocess.Process, archive: AsyncIterator[bytes]
-) -> None:
+async def _write_worker_stdin(process: Worker, archive: AsyncIterator[bytes]) -> None:
     """Write an archive to a worker until it exits, which then reports the cause."""
-    assert process.stdin is not None
     async for piece in archive:
         try:
             process.stdin.write(piece)

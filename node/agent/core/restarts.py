@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final, assert_never
 
 from dray.model import AttemptState, RestartCondition, RestartPolicy
+from dray.utils.backoff import Backoff
 
 __all__ = [
     "EXIT_HISTORY_MAX",
@@ -99,16 +100,12 @@ def _compute_backoff_s(policy: RestartPolicy, state: AttemptState, failures: int
     """
     if not failures:
         return 0.0
-    first_s, max_s = (
-        RESTART_DELAY_MIN_S,
-        max(policy.delay_s or RestartPolicy().delay_s, RESTART_DELAY_MIN_S),
-    )
+    first_s = RESTART_DELAY_MIN_S
+    max_s = max(policy.delay_s or RestartPolicy().delay_s, RESTART_DELAY_MIN_S)
     if policy.attempts_max is not None or state is AttemptState.REJECTED:
-        first_s, max_s = (
-            max(policy.delay_s, RESTART_DELAY_MIN_S),
-            max(policy.delay_s, RESTART_DELAY_MAX_S),
-        )
-    return float(min(first_s * 2.0 ** min(failures - 1, _BACKOFF_DOUBLINGS_MAX), max_s))
+        first_s = max(policy.delay_s, RESTART_DELAY_MIN_S)
+        max_s = max(policy.delay_s, RESTART_DELAY_MAX_S)
+    return Backoff(first_s, max_s).step_s(min(failures, _BACKOFF_DOUBLINGS_MAX + 1))
 
 
 def has_run_stably(policy: RestartPolicy, ran_s: float) -> bool:

@@ -57,11 +57,11 @@ from dray.node.agent.core.stop_gate import (
 )
 from dray.node.runtime.core.signals import KILLED_EXIT_CODE, SIGNAL_EXIT_CODE_BASE
 from dray.node.runtime.interface import RefusalKind, Refused
+from dray.utils.backoff import Backoff
 
 __all__ = [
     "PULL_TRIES_MAX",
     "REASON_LENGTH_MAX",
-    "RETRY_DELAY_MAX_S",
     "START_DEADLINE_S",
     "BecameIdle",
     "ClockReading",
@@ -99,7 +99,7 @@ __all__ = [
 
 START_DEADLINE_S: Final = 120.0  # from CREATING to RUNNING; pulling the image is not counted
 PULL_TRIES_MAX: Final = 5  # tries to pull in one attempt while the registry is unreachable
-RETRY_DELAY_MAX_S: Final = 30.0  # between two tries of one step
+RETRY_BACKOFF: Final = Backoff(first_s=0.5, max_s=30.0)  # between two tries of one step
 REASON_LENGTH_MAX: Final = 500  # characters
 
 _Attempt: TypeAlias = AttemptState
@@ -795,7 +795,7 @@ def _on_step_failed(
 
 
 def _schedule_retry(state: TaskState, reason: str, now: ClockReading) -> TaskState:
-    delay_s = min(0.5 * 2.0 ** min(state.tries, 16), RETRY_DELAY_MAX_S)
+    delay_s = RETRY_BACKOFF.step_s(state.tries + 1)
     return replace(
         state,
         reason=reason[:REASON_LENGTH_MAX],

@@ -33,7 +33,7 @@ from dray.node.agent.logs.core import (
 )
 from dray.node.runtime.interface import LogChunk, LogQuery, LogStream
 from dray.node.system.files import make_directory, read_file, write_file
-from dray.node.system.signals import ChangeSignal
+from dray.node.system.signals import ChangeSignal, wait_at_most
 
 __all__ = ["LogArchive", "LogTail"]
 
@@ -167,9 +167,7 @@ class LogArchive:
             version = self._changed.version
             await self.prune()
             await self._clock.sleep(PRUNE_PAUSE_S)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(PRUNE_INTERVAL_S):
-                    await self._changed.wait(version)
+            await wait_at_most(self._changed.wait(version), PRUNE_INTERVAL_S)
 
     async def prune(self) -> None:
         """Delete the logs beyond the limits."""

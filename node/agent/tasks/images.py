@@ -35,6 +35,7 @@ from dray.node.runtime.interface import (
     Runtime,
 )
 from dray.node.runtime.project_images import ImageStore, ProjectImages
+from dray.node.system.signals import cancel_and_wait
 
 __all__ = ["PeerImageFetcher", "TaskImageProvider", "can_use_local_image"]
 
@@ -191,8 +192,7 @@ class TaskImageProvider:
                     return await self._copy_from_peer(work, peer, progress)
             result = await pulling
         finally:
-            pulling.cancel()
-            await asyncio.gather(pulling, return_exceptions=True)
+            await cancel_and_wait(pulling)
         if isinstance(result, PullResult) or result.kind in _NO_PEER_COPY_REFUSALS:
             return result
         try:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import subprocess
 import sys
 from pathlib import Path
 from typing import Final
@@ -17,6 +16,7 @@ from dray.cluster.node_messages import Rejoin
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.utils.atomic_files import write_file
+from dray.utils.programs import run_program, start_program
 
 __all__ = ["build_join_command", "rejoin"]
 
@@ -40,7 +40,7 @@ async def rejoin(message: Rejoin, *, run_dir: Path, log: Logger) -> None:
     """Start the join, and log whether that worked."""
     try:
         await asyncio.to_thread(_start_join, message, run_dir / "join.token")
-    except (OSError, subprocess.SubprocessError, DrayError) as error:
+    except (OSError, DrayError) as error:
         log.error("this node cannot rejoin its cluster", error=str(error))
     else:
         log.info("the cluster now uses certificates: rejoining it", address=str(message.scheduler))
@@ -53,9 +53,9 @@ def _start_join(message: Rejoin, token: Path) -> None:
     write_file(token, f"{message.token}\n".encode(), is_lasting=False)
     try:
         if has_systemd:
-            subprocess.run(argv, stdin=subprocess.DEVNULL, timeout=START_TIMEOUT_S, check=True)
+            run_program(argv, timeout_s=START_TIMEOUT_S, stdout=None, stderr=None, check=True)
         else:
             with token.open("rb") as token_file:
-                subprocess.Popen(argv, stdin=token_file, start_new_session=True)
+                start_program(argv, stdin=token_file, start_new_session=True)
     finally:
         token.unlink()

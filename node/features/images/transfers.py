@@ -29,6 +29,7 @@ from dray.node.runtime.interface import (
     Runtime,
 )
 from dray.node.runtime.project_images import ImageStore
+from dray.node.system.signals import cancel_and_wait
 from dray.utils.chunks import prepend_chunk
 from dray.views import ImageFetch, ImageIdentity, ImageInfo, ImageLookup, ImageQuery
 
@@ -120,9 +121,7 @@ async def inspect_images(runtime: ImageStore, query: ImageQuery) -> AsyncGenerat
             for task in done:
                 yield task.result()
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 async def _resolve_in_registry(runtime: ImageStore, lookup: ImageLookup) -> ImageInfo:

@@ -15,8 +15,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-import h11
-
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.ingress import CONFIG, FOLDER, SOCKET
 from dray.cluster.node_messages import IngressConfig, IngressReport
@@ -37,7 +35,7 @@ from dray.node.features.ingress.core.isolation import (
     split_config,
 )
 from dray.utils.atomic_files import write_file
-from dray.utils.http_client import Transport, send_request
+from dray.utils.http_client import HttpError, connect, send_request
 
 __all__ = ["ProxyConfigurator"]
 
@@ -259,20 +257,15 @@ class ProxyConfigurator:
             None on success, or the error. An empty string if the proxy is not running: it will
                 start from the file, and the load is retried in case it just read the previous one.
         """
+        socket = str(self._config_path.with_name(SOCKET))
+        headers = [("Host", ADMIN_HOST_HEADER), ("Content-Type", "application/json")]
         try:
-            async with asyncio.timeout(LOAD_TIMEOUT_S):
-                socket = str(self._config_path.with_name(SOCKET))
-                reader, writer = await asyncio.open_unix_connection(socket)
-                try:
-                    transport = Transport.from_streams(reader, writer)
-                    headers = [("Host", ADMIN_HOST_HEADER), ("Content-Type", "application/json")]
-                    response = await send_request(transport, "POST", "/load", headers, data)
-                    if response.status == 200:
-                        return None
-                    body = await response.read(RESPONSE_BYTES_MAX)
-                finally:
-                    writer.close()
-        except (FileNotFoundError, ConnectionRefusedError, h11.RemoteProtocolError):
+            async with asyncio.timeout(LOAD_TIMEOUT_S), connect(socket) as transport:
+                response = await send_request(transport, "POST", "/load", headers, data)
+                if response.status == 200:
+                    return None
+                body = await response.read(RESPONSE_BYTES_MAX)
+        except (FileNotFoundError, ConnectionRefusedError, HttpError):
             return ""  # not started yet, or it exited during the request
         return body.decode(errors="replace") or f"HTTP/1.1 {response.status} {response.reason}"
 

@@ -7,15 +7,12 @@ host can connect there, so it needs neither a password nor a firewall rule.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 import urllib.parse
 import zlib
 from collections.abc import Awaitable, Callable
 from http import HTTPStatus
 from typing import Final, TypeAlias
-
-import h11
 
 from dray.clock import Clock
 from dray.cluster.metrics import METRICS_BYTES_MAX, MetricsDocument
@@ -27,6 +24,9 @@ from dray.names import TaskId
 from dray.node.agent.agent import Agent
 from dray.node.runtime.interface import Runtime
 from dray.node.runtime.namespace_sockets import create_socket_in_netns
+from dray.node.system.signals import cancel_and_wait
+from dray.utils.http_client import Transport
+from dray.utils.http_server import Request, Response, serve_request
 
 __all__ = ["MetricsEndpoints", "serve_requests"]
 
@@ -44,7 +44,6 @@ _STATUS_BY_CODE: Final = {
 }
 
 _Fetcher: TypeAlias = Callable[[str], Awaitable[MetricsDocument]]
-_Response: TypeAlias = tuple[HTTPStatus, list[tuple[str, str]], bytes]
 
 
 class MetricsEndpoints:
@@ -136,47 +135,41 @@ async def serve_requests(listener: socket.socket, fetch: _Fetcher) -> None:
             handler.add_done_callback(release)
             handlers.add(handler)
     finally:
-        for handler in handlers:
-            handler.cancel()
-        await asyncio.gather(*handlers, return_exceptions=True)
+        await cancel_and_wait(*handlers)
 
 
 async def _serve_connection(client: socket.socket, fetch: _Fetcher) -> None:
-    loop = asyncio.get_running_loop()
-    connection = h11.Connection(h11.SERVER, max_incomplete_event_size=_HEAD_BYTES_MAX)
-    with contextlib.suppress(OSError):  # the client has gone, or has timed out
-        async with asyncio.timeout(REQUEST_TIMEOUT_S):
-            try:
-                while (request := connection.next_event()) is h11.NEED_DATA:
-                    connection.receive_data(await loop.sock_recv(client, _HEAD_BYTES_MAX))
-                if not isinstance(request, h11.Request):
-                    return
-                status, headers, body = await _build_response(request, fetch)
-            except h11.RemoteProtocolError as error:
-                status, headers, body = _build_error(HTTPStatus(error.error_status_hint), "")
-            headers += [("Content-Length", str(len(body))), ("Connection", "close")]
-            head = h11.Response(status_code=status, reason=status.phrase, headers=headers)
-            await loop.sock_sendall(client, connection.send(head) + body)
+    await serve_request(
+        Transport.from_socket(client, _HEAD_BYTES_MAX),
+        lambda request: _build_response(request, fetch),
+        timeout_s=REQUEST_TIMEOUT_S,
+        head_bytes_max=_HEAD_BYTES_MAX,
+        reject=_build_error,
+    )
 
 
-async def _build_response(request: h11.Request, fetch: _Fetcher) -> _Response:
+async def _build_response(request: Request, fetch: _Fetcher) -> Response:
     if request.method != b"GET":
-        return HTTPStatus.METHOD_NOT_ALLOWED, [("Allow", "GET")], b""
+        return Response(HTTPStatus.METHOD_NOT_ALLOWED, [("Allow", "GET")], b"")
     path = urllib.parse.unquote(request.target.partition(b"?")[0])
     try:
         document = await fetch(path)
         headers = [("Content-Type", document.content_type)]
         if any(name == b"accept-encoding" and b"gzip" in value for name, value in request.headers):
-            return HTTPStatus.OK, [*headers, ("Content-Encoding", "gzip")], document.compressed
-        return HTTPStatus.OK, headers, await asyncio.to_thread(_decompress, document.compressed)
+            return Response(
+                HTTPStatus.OK, [*headers, ("Content-Encoding", "gzip")], document.compressed
+            )
+        return Response(
+            HTTPStatus.OK, headers, await asyncio.to_thread(_decompress, document.compressed)
+        )
     except DrayError as error:
         status = _STATUS_BY_CODE.get(error.code, HTTPStatus.SERVICE_UNAVAILABLE)
         return _build_error(status, error.message)
 
 
-def _build_error(status: HTTPStatus, message: str) -> _Response:
+def _build_error(status: HTTPStatus, message: str = "") -> Response:
     body = f"{message or status.phrase}\n".encode()
-    return status, [("Content-Type", "text/plain; charset=utf-8")], body
+    return Response(status, [("Content-Type", "text/plain; charset=utf-8")], body)
 
 
 def _decompress(compressed: bytes) -> bytes:

@@ -17,7 +17,7 @@ from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition
 from dray.machine.upgrade_job import UpgradeJob
 from dray.node.daemon.node import Feature, Node
-from dray.node.system.signals import ChangeSignal
+from dray.node.system.signals import ChangeSignal, wait_at_most
 
 POLL_INTERVAL_S: Final = 0.2  # while a job runs
 IDLE_POLL_INTERVAL_S: Final = 60.0
@@ -84,9 +84,7 @@ class NodeUpgrader:
                     await asyncio.to_thread(self._job.write_heartbeat, is_ready=is_ready())
                 await self._clock.sleep(POLL_INTERVAL_S)
             else:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(IDLE_POLL_INTERVAL_S):
-                        await self._has_order.wait()
+                await wait_at_most(self._has_order.wait(), IDLE_POLL_INTERVAL_S)
 
     async def _poll(self) -> UpgradeReport:
         if not self._is_host_daemon:

@@ -43,6 +43,7 @@ from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.encryption import SALT_BYTES, DecryptedMessage, GossipCipher
 from dray.node.gossip.io import sockets
 from dray.node.gossip.io.echoes import EchoSocket
+from dray.node.system.signals import cancel_and_wait
 
 __all__ = ["GossipIoDriver", "TrafficCounters"]
 
@@ -170,9 +171,7 @@ class GossipIoDriver:
         self._timers.clear()
         self._loop.remove_reader(self._tcp_listener)
         self._tcp_listener.close()
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
     # ---- datagrams and timers
 

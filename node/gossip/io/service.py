@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dray.addresses import HostPort
+from dray.clock import SystemClock
 from dray.daemon.log import Logger
 from dray.errors import DrayError, InternalError
 from dray.model import (
@@ -57,6 +58,7 @@ from dray.node.gossip.core.wire.encryption import GossipCipher
 from dray.node.gossip.io import sockets
 from dray.node.gossip.io.driver import GossipIoDriver, TrafficCounters
 from dray.node.gossip.io.peer_addresses import read_addresses, write_addresses
+from dray.utils.polling import poll
 
 __all__ = ["GossipConfig", "GossipService"]
 
@@ -448,11 +450,11 @@ class GossipService:
             self._driver.handle(event)
 
     async def _wait_for_broadcast(self, name: str) -> None:
-        end_s = time.monotonic() + BROADCAST_TIMEOUT_S
-        while self._gossip_loop is not None and time.monotonic() < end_s:
+        async for elapsed_s in poll(SystemClock(), POLL_INTERVAL_S, BROADCAST_TIMEOUT_S):
+            if elapsed_s >= BROADCAST_TIMEOUT_S:  # another query could take any time
+                return
             if not await self._query_core(lambda core: core.is_broadcast_pending(name)):
                 return
-            await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _query_core(self, query: Callable[[GossipCore], T]) -> T | None:
         """Run a query on the core in its thread; return None if the core is not running."""

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from dray.utils.backoff import Backoff
+
 __all__ = ["INTERVAL_MAX_S", "INTERVAL_MIN_S", "QUIET_INTERVAL_MAX_S", "CheckBackoff"]
 
 INTERVAL_MIN_S: Final = 1.0  # however much changes
@@ -29,6 +31,6 @@ class CheckBackoff:
             is_calm: No change was pending before the check, so it had to wait for one.
             is_well: The check found no problem.
         """
-        doubled_s = min(2 * self._interval_s, QUIET_INTERVAL_MAX_S)
+        doubled_s = Backoff(INTERVAL_MIN_S, QUIET_INTERVAL_MAX_S).step_after_s(self._interval_s)
         self._interval_s = INTERVAL_MIN_S if is_calm or not is_well else doubled_s
         return min(max(self._interval_s, took_s / CHECK_TIME_FRACTION_MAX), INTERVAL_MAX_S)

@@ -22,6 +22,7 @@ from dray.machine.tools import CommandFailed, run_tool
 from dray.node.network.core.table.isolation import derive_mac_address
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, NFT_TABLE_NAME, AddressLayout
 from dray.node.network.linux.ping import probe_path_mtus
+from dray.utils.programs import PIPE, RunningProgram, start_program
 
 __all__ = ["ContainerProbeResult", "probe_as_container"]
 
@@ -73,11 +74,11 @@ def probe_as_container(
     }
     argv = ["unshare", "--net", sys.executable, "-m", "dray.node.network.doctor.container_probe"]
     with (
-        subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process,
+        start_program(argv, stdin=PIPE, stdout=PIPE) as process,
         _attach_to_bridge(process, address, packet_bytes),
     ):
         try:
-            output, _ = process.communicate(json.dumps(request), timeout=PROBE_TIMEOUT_S)
+            output, _ = process.communicate(json.dumps(request).encode(), timeout=PROBE_TIMEOUT_S)
             result = json.loads(output)
         except (subprocess.TimeoutExpired, ValueError) as error:
             raise CommandFailed("could not test what a container can reach") from error
@@ -95,28 +96,15 @@ def _find_free_address(layout: AddressLayout, taken: Collection[str]) -> str:
 
 
 @contextlib.contextmanager
-def _attach_to_bridge(process: subprocess.Popen[str], address: str, mtu: int) -> Iterator[None]:
+def _attach_to_bridge(process: RunningProgram, address: str, mtu: int) -> Iterator[None]:
     """Give a process's namespace an interface on the bridge, known to the filter."""
     mac_address = derive_mac_address(address)
     source = f"element ip {NFT_TABLE_NAME} sources {{ {address} . {mac_address} }}"
     assert process.stdout is not None
     process.stdout.readline()  # it is in its own namespace now
     try:
-        run_tool(
-            *(
-                "ip",
-                "link",
-                "add",
-                PROBE_INTERFACE_NAME,
-                "mtu",
-                str(mtu),
-                "type",
-                "veth",
-                "peer",
-                "name",
-            ),
-            *("eth0", "address", mac_address, "mtu", str(mtu), "netns", str(process.pid)),
-        )
+        peer = f"peer name eth0 address {mac_address} mtu {mtu} netns {process.pid}"
+        run_tool("ip", *f"link add {PROBE_INTERFACE_NAME} mtu {mtu} type veth {peer}".split())
         run_tool("ip", "link", "set", PROBE_INTERFACE_NAME, "master", BRIDGE_NAME, "up")
         run_tool("nft", f"add {source}")
         yield

@@ -8,7 +8,6 @@ ignored: the daemon's own nftables changes, and container interfaces that come a
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 from collections.abc import Callable
 from types import TracebackType
@@ -18,6 +17,7 @@ from dray.node.network.core.netlink import MESSAGE_HEADER
 from dray.node.network.core.unbridged_links import UnbridgedVethTracker
 from dray.node.network.core.wireguard_events import is_wireguard_deletion
 from dray.node.network.linux.nft import NETLINK_NETFILTER
+from dray.node.system.signals import wait_at_most
 
 __all__ = ["NetworkWatcher"]
 
@@ -90,9 +90,7 @@ class NetworkWatcher:
 
     async def wait_for_change(self, at_most_s: float) -> None:
         """Return once something has changed since the last call, or after so many seconds."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(at_most_s):
-                await self._change_event.wait()
+        await wait_at_most(self._change_event.wait(), at_most_s)
         self._change_event.clear()
 
     async def wait_for_wireguard_deletion(self) -> None:

@@ -12,7 +12,6 @@ import contextlib
 import signal
 import socket
 import struct
-import subprocess
 import sys
 import threading
 import time
@@ -28,6 +27,7 @@ from dray.machine.tools import (
 )
 from dray.node.network.core.table.replacement import keep_base_chains
 from dray.node.network.linux import nft_child
+from dray.utils.programs import start_program, wait_for_exit
 
 __all__ = ["NETLINK_NETFILTER", "NftClient"]
 
@@ -148,10 +148,9 @@ class _HelperProcess:
     def __init__(self) -> None:
         self._socket, other = socket.socketpair()
         with other:
-            self.process = subprocess.Popen(
+            self.process = start_program(
                 (sys.executable, "-I", "-S", nft_child.__file__, str(other.fileno()), _LIBRARY),
                 pass_fds=(other.fileno(),),
-                stdin=subprocess.DEVNULL,
                 env={"LC_ALL": "C"},
             )
 
@@ -193,8 +192,7 @@ class _HelperProcess:
         """End the process, if it runs; return how it ended, for an error message."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)  # wakes a thread that waits for an answer
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            self.process.wait(_EXIT_TIMEOUT_S)
+        wait_for_exit(self.process, _EXIT_TIMEOUT_S)
         self.process.kill()
         status = self.process.wait()
         self._socket.close()

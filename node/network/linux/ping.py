@@ -12,6 +12,7 @@ from typing import Final, Self
 
 from dray.errors import FailedPrecondition
 from dray.node.core.icmp import PACKET_BYTES_MIN, build_echo_request, parse_echo_reply
+from dray.node.system.signals import wait_at_most
 
 __all__ = [
     "PROBE_BYTES_MIN",
@@ -153,9 +154,7 @@ class _Pinger:
                         self._socket.sendto(request, (address, 0))
                     else:
                         send(request, address)
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._all_replied.wait()
+        await wait_at_most(self._all_replied.wait(), timeout_s)
         self._read_replies()  # replies that came while this process was not scheduled
 
     def _read_replies(self) -> None:

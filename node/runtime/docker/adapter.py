@@ -117,13 +117,14 @@ from dray.node.runtime.interface import (
 )
 from dray.node.runtime.listener import EventListener
 from dray.node.runtime.process_exit import watch_process_exit
+from dray.utils.backoff import Backoff
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
 __all__ = ["DockerRuntime", "concurrent_start_limit"]
 
 RESPONSE_TIMEOUT_S: Final = 60.0  # a start on a busy disk takes seconds, not minutes
 INSPECT_INTERVAL_S: Final = 300.0  # while waiting for an end without events
-REMOVAL_POLL_INTERVAL_S: Final = 0.02
+REMOVAL_POLL_BACKOFF: Final = Backoff(first_s=0.02, max_s=1.0)
 INSPECT_CACHE_MAX_AGE_S: Final = (
     5.0  # covers the time from a start's inspection to the wait for the end
 )
@@ -405,12 +406,12 @@ class DockerRuntime:
 
     async def _wait_for_removal(self, container_id: str) -> None:
         """Wait until a container that another client is removing is gone."""
-        delay_s = REMOVAL_POLL_INTERVAL_S
+        delay_s = REMOVAL_POLL_BACKOFF.first_s
         try:
             async with asyncio.timeout(KILL_TIMEOUT_S):
                 while await self._inspect_raw(container_id) is not None:
                     await asyncio.sleep(delay_s)
-                    delay_s = min(2 * delay_s, 1.0)
+                    delay_s = REMOVAL_POLL_BACKOFF.step_after_s(delay_s)
         except TimeoutError as err:
             text = f"container {container_id} has been in removal for {KILL_TIMEOUT_S:g} s"
             raise DeadlineExceeded(text) from err

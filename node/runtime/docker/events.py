@@ -18,11 +18,12 @@ from dray.node.runtime.docker.core.inspect_cache import InspectCache
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.interface import RuntimeEvent, RuntimeEventKind
 from dray.node.runtime.listener import RECONNECTED_EVENT, EventListener
+from dray.node.system.signals import cancel_and_wait
+from dray.utils.backoff import Backoff
 
 __all__ = ["EventHub", "wait_for_event"]
 
-BACKOFF_MIN_S: Final = 0.05
-BACKOFF_MAX_S: Final = 2.0
+RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
 OOM_EVENT_WAIT_S: Final = 0.3  # the event may come after the container's end
 OOM_HISTORY_MAX: Final = 1_000
 STREAM_LOST_ERRORS: Final = (Unavailable, DeadlineExceeded, PeerMisbehaved)
@@ -111,9 +112,7 @@ class EventHub:
     async def _stop(self) -> None:
         pump, self._reader_task = self._reader_task, None
         first, self._first_connection = self._first_connection, contextlib.AsyncExitStack()
-        if pump is not None:
-            pump.cancel()
-            await asyncio.gather(pump, return_exceptions=True)
+        await cancel_and_wait(pump)
         # Not left to the task, which may have been cancelled before its first step.
         await first.aclose()
 
@@ -126,17 +125,17 @@ class EventHub:
     async def _read_with_reconnect(self, stream: EngineStream) -> None:
         with contextlib.suppress(*STREAM_LOST_ERRORS):
             await self._read_events(stream)
-        delay_s = BACKOFF_MIN_S
+        delay_s = RECONNECT_BACKOFF.first_s
         while True:
             try:
                 async with self._connect() as stream:
-                    delay_s = BACKOFF_MIN_S
+                    delay_s = RECONNECT_BACKOFF.first_s
                     self._dispatch(RECONNECTED_EVENT)
                     await self._read_events(stream)
             except STREAM_LOST_ERRORS:
                 pass
             await self._sleep(delay_s)
-            delay_s = min(2 * delay_s, BACKOFF_MAX_S)
+            delay_s = RECONNECT_BACKOFF.step_after_s(delay_s)
 
     async def _read_events(self, stream: EngineStream) -> None:
         self._cache.invalidate_all()

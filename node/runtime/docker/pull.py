@@ -28,6 +28,7 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
+from dray.node.system.signals import cancel_and_wait
 
 __all__ = [
     "CONCURRENT_PULLS_MAX",
@@ -221,8 +222,7 @@ class ImagePuller:
         if self._pulls_in_flight.get(key) is flight:
             del self._pulls_in_flight[key]
         if flight.task is not None and not flight.task.done():
-            flight.task.cancel()
-            await asyncio.gather(flight.task, return_exceptions=True)
+            await cancel_and_wait(flight.task)
 
     async def _run_shared_pull(self, key: _PullKey, flight: _SharedPull) -> PullResult | Refused:
         image, credentials, local_name = key

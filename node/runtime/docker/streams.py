@@ -31,6 +31,8 @@ from dray.node.runtime.docker.core.log_rotation import JSON_DRIVER
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
 from dray.node.runtime.docker.log_files import LogExtent, read_records, scan_log
 from dray.node.runtime.interface import ExecRequest, LogChunk, LogQuery, LogStream
+from dray.node.system.signals import wait_at_most
+from dray.utils.backoff import Backoff
 
 __all__ = [
     "DockerExec",
@@ -48,8 +50,7 @@ _LOG_FRAME_BYTES_MAX: Final = 16 * 1024 * 1024  # drivers cut lines at 16 KiB; a
 _LOG_PART_BYTES: Final = 16 * 1024  # Docker cuts a longer line into parts of this size
 _TIMESTAMP_LENGTH: Final = 31  # "2006-01-02T15:04:05.000000000Z " as the engine writes it, in UTC
 _TIMESTAMP_PATTERN: Final = re.compile(rb"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{9}Z ")
-_EXEC_POLL_MIN_S: Final = 0.01
-_EXEC_POLL_MAX_S: Final = 1.0
+_EXEC_POLL_BACKOFF: Final = Backoff(first_s=0.01, max_s=1.0)
 _PATH_STAT_HEADER: Final = "x-docker-container-path-stat"
 _RESIZE_RETRY_DELAYS_S: Final = (0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0)
 
@@ -266,17 +267,14 @@ class DockerExec:
 
     async def exit_code(self) -> int:
         """Return the exit status; waits for the end."""
-        delay_s = _EXEC_POLL_MIN_S
+        delay_s = _EXEC_POLL_BACKOFF.first_s
         while (status := await self._poll_exit_code()) is None:
             if self._output_ended.is_set():
                 # The engine sets the status shortly after the output's end.
                 await asyncio.sleep(delay_s)
-            else:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(delay_s):
-                        await self._output_ended.wait()
-                    delay_s = _EXEC_POLL_MIN_S
-            delay_s = min(2 * delay_s, _EXEC_POLL_MAX_S)
+            elif await wait_at_most(self._output_ended.wait(), delay_s):
+                delay_s = _EXEC_POLL_BACKOFF.first_s
+            delay_s = _EXEC_POLL_BACKOFF.step_after_s(delay_s)
         return status
 
     async def send_signal(self, signal: str) -> None:

@@ -20,6 +20,8 @@ import time
 from dataclasses import dataclass
 from typing import Final
 
+from dray.utils.polling import poll_blocking
+
 __all__ = ["PassStart", "begin_pass", "compute_signature", "has_reliable_ctime"]
 
 _SETTLE_NS: Final = 1_000_000_000
@@ -67,11 +69,9 @@ def begin_pass(*, is_final: bool) -> PassStart:
     unix_ns = _read_unix_ns()
     if not is_final:
         return PassStart(unix_ns, is_final, _list_mapped_inodes())
-    deadline_at_s = time.monotonic() + _TICK_TIMEOUT_S
-    while time.clock_gettime_ns(_CLOCK_REALTIME_COARSE) <= unix_ns:
-        if time.monotonic() > deadline_at_s:
+    for _ in poll_blocking(_TICK_POLL_INTERVAL_S, _TICK_TIMEOUT_S):
+        if time.clock_gettime_ns(_CLOCK_REALTIME_COARSE) > unix_ns:
             break
-        time.sleep(_TICK_POLL_INTERVAL_S)
     return PassStart(unix_ns, is_final)
 
 

@@ -13,10 +13,12 @@ from typing import Any, Final
 from dray.clock import Clock
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
 from dray.node.runtime.interface import Container, Runtime
+from dray.node.system.signals import cancel_and_wait
 from dray.node.volumes.capture.freezer import GUARD_EXIT_TIMEOUT_S, Freezer, start_freezer
 from dray.node.volumes.capture.pauses import PauseRegistry
 from dray.node.volumes.capture.users import find_users
 from dray.units import format_duration
+from dray.utils.processes import Worker
 
 __all__ = ["CaptureResult", "CaptureSource", "capture_directories", "locate_writers"]
 
@@ -126,7 +128,7 @@ async def locate_writers(
 class _Capture:
     """What the final passes of one capture share."""
 
-    worker: _Worker
+    worker: _Copier
     runtime: Runtime
     pauses: PauseRegistry
     directories: Sequence[str]
@@ -185,18 +187,14 @@ class _Capture:
             await asyncio.wait((copying, watching), return_when=asyncio.FIRST_COMPLETED)
             return copying.result() if copying.done() else None
         finally:
-            copying.cancel()
-            watching.cancel()
-            await asyncio.gather(copying, watching, return_exceptions=True)
+            await cancel_and_wait(copying, watching)
 
 
-class _Worker:
+class _Copier:
     """The process that copies the files; see `worker` for its messages."""
 
-    def __init__(
-        self, process: asyncio.subprocess.Process, on_progress: Callable[[int, int], None]
-    ) -> None:
-        self._process = process
+    def __init__(self, worker: Worker, on_progress: Callable[[int, int], None]) -> None:
+        self._worker = worker
         self._on_progress = on_progress
         self._pending_count = 0  # requests without a response, also those that were cancelled
 
@@ -206,9 +204,7 @@ class _Worker:
         Raises:
             DrayError: The worker failed.
         """
-        stdin, stdout = self._process.stdin, self._process.stdout
-        assert stdin is not None
-        assert stdout is not None
+        stdin, stdout = self._worker.stdin, self._worker.stdout
         stdin.write(f"{command}\n".encode())
         self._pending_count += 1
         while (line := await stdout.readline()).endswith(b"\n"):
@@ -222,7 +218,7 @@ class _Worker:
                 if not self._pending_count:
                     return dict(body)
         raise FailedPrecondition(
-            f"the volume copy process failed with exit status {await self._process.wait()}",
+            f"the volume copy process failed with exit status {await self._worker.process.wait()}",
             hint="see the node daemon's log",
         )
 
@@ -230,21 +226,14 @@ class _Worker:
 @contextlib.asynccontextmanager
 async def _start_worker(
     sources: Sequence[CaptureSource], on_progress: Callable[[int, int], None]
-) -> AsyncIterator[_Worker]:
+) -> AsyncIterator[_Copier]:
     """Run a worker, which is gone when the block has ended."""
     paths = [path for source in sources for path in (source.directory, source.copy)]
-    pipe = asyncio.subprocess.PIPE
     try:
-        process = await asyncio.create_subprocess_exec(
-            *_WORKER_COMMAND, *paths, stdin=pipe, stdout=pipe, limit=_MESSAGE_BYTES_MAX
+        worker = await Worker.start(
+            (*_WORKER_COMMAND, *paths), stderr=None, line_bytes_max=_MESSAGE_BYTES_MAX
         )
     except OSError as error:
         raise FailedPrecondition(f"cannot start the volume copy process: {error}") from error
-    assert process.stdin is not None
-    try:
-        yield _Worker(process, on_progress)
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        process.stdin.close()
-        await process.communicate()
+    async with worker:
+        yield _Copier(worker, on_progress)

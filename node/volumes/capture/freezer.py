@@ -20,6 +20,8 @@ from dray.node.runtime.interface import Container
 from dray.node.system.systemd import wrap_in_systemd_scope
 from dray.node.volumes.capture import guard
 from dray.node.volumes.capture.mounts import is_within, read_mounts
+from dray.utils.processes import start_process, stop_process
+from dray.utils.programs import PIPE
 
 __all__ = ["Freezer", "PauseReport", "find_cgroup", "start_freezer"]
 
@@ -145,12 +147,11 @@ async def start_freezer(record: str, timeout_s: float) -> AsyncIterator[Freezer]
     scoped = await asyncio.to_thread(
         wrap_in_systemd_scope, command, "dray-pause", _SYSTEMD_SCOPE_DESCRIPTION
     )
-    pipe = asyncio.subprocess.PIPE
     for candidate in dict.fromkeys((scoped, command)):
         try:
             # In its own session, signals to the daemon's process group do not reach it.
-            process = await asyncio.create_subprocess_exec(
-                *candidate, stdin=pipe, stdout=pipe, start_new_session=True
+            process = await start_process(
+                candidate, stdin=PIPE, stdout=PIPE, start_new_session=True
             )
         except OSError:
             continue
@@ -180,9 +181,7 @@ async def _end_guard(process: asyncio.subprocess.Process, record: str) -> None:
         async with asyncio.timeout(GUARD_EXIT_TIMEOUT_S):
             await process.wait()
     except TimeoutError:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
+        await stop_process(process)
     if process.returncode:
         with contextlib.suppress(OSError):  # the record stays for the next daemon
             await asyncio.to_thread(guard.thaw_recorded, record)

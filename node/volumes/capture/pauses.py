@@ -18,6 +18,7 @@ from dray.errors import FailedPrecondition
 from dray.node.runtime.interface import Container
 from dray.node.volumes.capture.freezer import find_cgroup
 from dray.node.volumes.capture.guard import FROZEN_SUFFIX, THAWED_SUFFIX, thaw_recorded
+from dray.utils.polling import poll
 
 __all__ = ["Pause", "PauseRegistry"]
 
@@ -102,9 +103,9 @@ class PauseRegistry:
         assert self.lock.locked()
         await self._run_on_records(self._prune_records)
         ids = [container.container_id for container in containers]
-        deadline_at_s = self._clock.monotonic_s() + SETTLE_TIMEOUT_S
-        while any(map(self._is_in_transition, ids)) and self._clock.monotonic_s() < deadline_at_s:
-            await self._clock.sleep(_SETTLE_POLL_INTERVAL_S)
+        async for _ in poll(self._clock, _SETTLE_POLL_INTERVAL_S, SETTLE_TIMEOUT_S):
+            if not any(map(self._is_in_transition, ids)):
+                break
         projects = {
             container.identity.slot.project for container in containers if container.identity
         }

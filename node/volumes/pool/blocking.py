@@ -12,11 +12,11 @@ from typing import Final, ParamSpec, TypeVar
 
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.utils.priority import wrap_as_helper
+from dray.utils.processes import Worker
 
-__all__ = ["FULL_HINT", "call", "find_program", "run_program", "run_to_end"]
+__all__ = ["FULL_HINT", "call", "find_program", "run_helper", "run_to_end"]
 
 FULL_HINT: Final = "free disk space on the node, raise its --pool-size, or remove volumes"
-_ERROR_BYTES_MAX: Final = 2_000
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
@@ -59,9 +59,7 @@ def find_program(name: str) -> str:
 
 
 @contextlib.asynccontextmanager
-async def run_program(
-    name: str, *arguments: str, is_bulk: bool = False
-) -> AsyncIterator[asyncio.subprocess.Process]:
+async def run_helper(name: str, *arguments: str, is_bulk: bool = False) -> AsyncIterator[Worker]:
     """Run a program, and wait for it when the block ends; if the block fails it is killed.
 
     With `is_bulk` it yields to containers; see `wrap_as_helper`.
@@ -69,42 +67,21 @@ async def run_program(
     Raises:
         DrayError: The program failed.
     """
-    path, pipe = await call(find_program, name), asyncio.subprocess.PIPE
+    path = await call(find_program, name)
     argv = await call(wrap_as_helper, (path, *arguments), is_bulk=is_bulk)
     try:
-        process = await asyncio.create_subprocess_exec(
-            *argv, stdin=pipe, stdout=pipe, stderr=pipe, env={"LC_ALL": "C"}, start_new_session=True
-        )
+        worker = await Worker.start(argv, env={"LC_ALL": "C"}, start_new_session=True)
     except OSError as error:
         raise FailedPrecondition(f"cannot start {name}: {error.strerror}") from error
-    assert process.stdin is not None
-    assert process.stdout is not None
-    assert process.stderr is not None
-    errors = asyncio.create_task(_read_tail(process.stderr), name=f"errors of {name}")
-    try:
-        yield process
-        process.stdin.close()
-        await _read_tail(process.stdout)
-        await process.wait()
-    except BaseException:
-        with contextlib.suppress(ProcessLookupError):
-            process.kill()
-        process.stdin.close()
-        await asyncio.gather(_read_tail(process.stdout), process.wait(), errors)
-        raise
-    lines = (await errors).splitlines()
-    if process.returncode:
+    async with worker:
+        yield worker
+        result = await worker.finish()
+    lines = result.errors.splitlines()
+    if result.status:
         causes = [line.removeprefix("ERROR: ") for line in lines if line.startswith("ERROR: ")]
-        cause = "; ".join(causes or lines[-1:]) or f"exit status {process.returncode}"
+        cause = "; ".join(causes or lines[-1:]) or f"exit status {result.status}"
         command = f"{name} {arguments[0]}" if name == "btrfs" else name
         raise _to_error(f"{command} failed: {cause}")
-
-
-async def _read_tail(stream: asyncio.StreamReader) -> str:
-    tail = b""
-    while piece := await stream.read(65_536):
-        tail = (tail + piece)[-_ERROR_BYTES_MAX:]
-    return tail.decode(errors="replace")
 
 
 def _to_error(message: str) -> DrayError:

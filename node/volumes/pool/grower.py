@@ -19,6 +19,7 @@ from dray.errors import DrayError
 from dray.node.guard.process import daemonize
 from dray.node.system.systemd import start_detached
 from dray.node.volumes.pool.growth import grow
+from dray.utils.polling import poll_blocking
 
 __all__ = ["is_running", "start", "stop"]
 
@@ -49,11 +50,11 @@ def is_running(file: Path) -> bool:
 
 def stop(file: Path) -> None:
     """Have the process exit, and wait for that: its polls would keep the pool from unmounting."""
-    deadline_at_s = time.monotonic() + STOP_TIMEOUT_S
     with contextlib.suppress(FileNotFoundError), _get_lock_path(file).open("rb") as lock:
         _get_lock_path(file).unlink()
-        while _is_locked(lock) and time.monotonic() < deadline_at_s:
-            time.sleep(_STOP_POLL_INTERVAL_S)
+        for _ in poll_blocking(_STOP_POLL_INTERVAL_S, STOP_TIMEOUT_S):
+            if not _is_locked(lock):
+                return
 
 
 def _get_lock_path(file: Path) -> Path:

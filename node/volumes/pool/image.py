@@ -8,12 +8,12 @@ import errno
 import fcntl
 import os
 import struct
-import time
 from pathlib import Path
 from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.node.volumes.pool import btrfs
+from dray.utils.polling import poll_blocking
 
 __all__ = ["allocate", "create_file", "expand", "mount", "unmount"]
 
@@ -112,15 +112,13 @@ def _open_device(path: Path) -> tuple[Path, int]:
     Two devices would corrupt the file system; two mounts of one device share it. A device holds
     the open file, and with it the lock, for as long as it is attached.
     """
-    deadline_at_s = time.monotonic() + RELEASE_TIMEOUT_S
-    while time.monotonic() < deadline_at_s:
+    for _ in poll_blocking(_RETRY_INTERVAL_S, RELEASE_TIMEOUT_S):
         if attached := _open_attached_device(path):
             return attached
         with path.open("r+b") as file, contextlib.suppress(BlockingIOError):
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if attached := _attach(file.fileno()):
                 return attached
-        time.sleep(_RETRY_INTERVAL_S)
     raise FailedPrecondition(
         f"the storage pool {path} is in use by another process", hint="see `losetup --list`"
     )

@@ -23,7 +23,7 @@ from typing import Final
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.node.volumes.pool import btrfs, grower, growth, image
-from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_program
+from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
 
 __all__ = ["POOL_DIRECTORY", "Pool"]
 
@@ -285,7 +285,7 @@ class Pool:
                 )
             await call(os.truncate, partial, size_bytes)
             # A second copy of the metadata in the same file would slow down every commit.
-            async with run_program("mkfs.btrfs", "-q", "-K", "-m", "single", str(partial)):
+            async with run_helper("mkfs.btrfs", "-q", "-K", "-m", "single", str(partial)):
                 pass
             await call(image.allocate, partial, 0, size_bytes)
             await call(image.mount, partial, self.root)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 
 from dray.errors import FailedPrecondition
-from dray.node.volumes.pool.blocking import run_program
+from dray.node.volumes.pool.blocking import run_helper
 
 __all__ = ["measure_directory"]
 
@@ -18,8 +18,7 @@ async def measure_directory(directory: str) -> int:
     """
     size = b""
     with contextlib.suppress(FailedPrecondition):  # files vanish while a container runs
-        async with run_program("du", "-s", "-B1", "--", directory, is_bulk=True) as process:
-            assert process.stdout is not None
+        async with run_helper("du", "-s", "-B1", "--", directory, is_bulk=True) as process:
             size = (await process.stdout.read()).partition(b"\t")[0]
     if not size.isdigit():
         raise FailedPrecondition(f"cannot measure the files in {directory}")

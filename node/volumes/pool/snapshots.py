@@ -17,7 +17,7 @@ from typing import Final
 
 from dray.errors import FailedPrecondition, NotFound
 from dray.node.volumes.pool import btrfs
-from dray.node.volumes.pool.blocking import call, run_program
+from dray.node.volumes.pool.blocking import call, run_helper
 from dray.node.volumes.pool.pool import Pool
 from dray.utils.atomic_files import write_file
 
@@ -91,10 +91,9 @@ class Snapshots:
         async with self.hold([path, *parents]):
             options = ("-p", str(parents[0])) if parents else ()
             # A difference is small, and its delay adds to what a failover loses.
-            async with run_program(
+            async with run_helper(
                 "btrfs", "send", *options, str(path), is_bulk=not parents
             ) as process:
-                assert process.stdout is not None
                 while piece := await process.stdout.read(PIECE_BYTES_MAX):
                     await write(piece)
 
@@ -110,8 +109,7 @@ class Snapshots:
         await self._pool.ensure_space()
         async with self._pool.stage() as staging:
             arguments = ("receive", "--chroot", str(staging))
-            async with run_program("btrfs", *arguments, is_bulk=not records) as process:
-                assert process.stdin is not None
+            async with run_helper("btrfs", *arguments, is_bulk=not records) as process:
                 unchecked_bytes = 0
                 async for piece in stream:
                     try:

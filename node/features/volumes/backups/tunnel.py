@@ -23,6 +23,7 @@ from dray.errors import FailedPrecondition
 from dray.node.features.volumes.backups import bridge
 from dray.node.runtime.core.output_tail import format_output_tail
 from dray.utils.priority import wrap_as_helper
+from dray.utils.processes import Worker
 
 __all__ = ["TunnelEntrance", "serve_repository"]
 
@@ -110,37 +111,15 @@ async def serve_repository(
             hint="install it there: `apt install rclone`",
         )
     options = ("--stdio", "--config=/dev/null", "--cache-objects=false", "--log-level=ERROR")
-    pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(
-        *await asyncio.to_thread(wrap_as_helper, (program, "serve", "restic", *options, path)),
-        stdin=pipe,
-        stdout=pipe,
-        stderr=pipe,
-        env={"HOME": "/nonexistent"},
-        umask=0o077,
-        start_new_session=True,
+    argv = await asyncio.to_thread(wrap_as_helper, (program, "serve", "restic", *options, path))
+    worker = await Worker.start(
+        argv, env={"HOME": "/nonexistent"}, umask=0o077, start_new_session=True
     )
-    assert process.stdin is not None
-    assert process.stdout is not None
-    assert process.stderr is not None
-    errors = asyncio.create_task(_read_tail(process.stderr))
-    try:
-        yield process.stdout, process.stdin
-    finally:
-        has_exited = process.stdout.at_eof()
-        if not has_exited:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.stdout.read()
-        process.stdin.close()
-        await process.wait()
-        tail = await errors
-    if has_exited and process.returncode:
+    async with worker:
+        try:
+            yield worker.stdout, worker.stdin
+        finally:
+            result = await worker.finish() if worker.stdout.at_eof() else None
+    if result is not None and result.status:
+        tail = format_output_tail(result.errors.encode()[-_ERROR_BYTES_MAX:])
         raise FailedPrecondition(f"rclone failed on the node that stores the backups: {tail}")
-
-
-async def _read_tail(stream: asyncio.StreamReader) -> str:
-    tail = b""
-    while data := await stream.read(CHUNK_BYTES_MAX):
-        tail = (tail + data)[-_ERROR_BYTES_MAX:]
-    return format_output_tail(tail)

@@ -12,7 +12,7 @@ import pytest
 
 from dray.errors import Unavailable
 from dray.node.runtime.docker.core.inspect_cache import InspectCache
-from dray.node.runtime.docker.events import BACKOFF_MAX_S, BACKOFF_MIN_S, EventHub
+from dray.node.runtime.docker.events import RECONNECT_BACKOFF, EventHub
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineStream
 from dray.node.runtime.interface import RuntimeEvent, RuntimeEventKind
 from dray.node.runtime.listener import BACKLOG_EVENTS_MAX, EventListener
@@ -109,9 +109,9 @@ async def test_a_lost_stream_is_opened_again_with_growing_pauses() -> None:
         found = await listener.next()
         assert found is not None
         assert found.kind is RuntimeEventKind.RECONNECTED
-        assert engine.pauses_s[0] == BACKOFF_MIN_S
+        assert engine.pauses_s[0] == RECONNECT_BACKOFF.first_s
         assert engine.pauses_s == sorted(engine.pauses_s)
-        assert engine.pauses_s[-1] == BACKOFF_MAX_S
+        assert engine.pauses_s[-1] == RECONNECT_BACKOFF.max_s
         engine.reader.feed_data(line("a"))
         assert await listener.next() == event("a")
     assert engine.opened == engine.closed == 2
