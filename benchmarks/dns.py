@@ -42,10 +42,10 @@ from benchmarks.told import about
 from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.model import FactView, ServiceFacts, ServiceKey, ServiceRevision
+from dray.node.dns.child import REALTIME_COOLDOWN_S
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.nameserver import DnsServer
-from dray.node.dns.priority import REALTIME_COOLDOWN_S
 from dray.node.dns.service import NodeDns
 from dray.node.dns.sockets import bind_udp_sockets
 from dray.node.gossip.core.facts.packing import encode_service_facts

@@ -33,8 +33,8 @@ from dray.node.features.monitoring.feature import declare_monitoring
 from dray.node.features.networking.feature import declare_networking
 from dray.node.features.upgrades.feature import NodeUpgrader, declare_upgrades
 from dray.node.features.volumes.feature import declare_volumes
-from dray.node.runtime.default_limits import read_default_pids_limit
-from dray.node.runtime.docker.logins import read_node_login
+from dray.node.runtime.docker.pull import read_node_login
+from dray.node.runtime.processes import read_default_pids_limit
 from dray.node.session.stream import SessionSettings
 from dray.node.settings import NodeSettings
 from dray.node.system.faults import FaultRegistry

@@ -16,7 +16,7 @@ import dns.rcode
 import dns.rrset
 
 from dray.addresses import HostPort
-from dray.node.dns.tcp_framing import receive_message, send_message
+from dray.node.dns.forward import receive_message, send_message
 
 __all__ = ["Manner", "Upstream", "an_upstream"]
 

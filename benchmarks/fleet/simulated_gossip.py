@@ -15,14 +15,12 @@ from dataclasses import replace
 from dray.cluster.ports import GOSSIP_PORT
 from dray.model import Member, MemberState, ReachKind
 from dray.node.gossip.core import interface as io
-from dray.node.gossip.core.broadcast_queue import pack_items
 from dray.node.gossip.core.config import NodeIdentity, SwimParameters
-from dray.node.gossip.core.facts.fragments import FactReassembler, fragment_fact
 from dray.node.gossip.core.facts.local_facts import LocalFactPublisher
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.members.roster import MemberList
-from dray.node.gossip.core.protocol.outbox import Outbox
-from dray.node.gossip.core.protocol.sync import AntiEntropy
+from dray.node.gossip.core.protocol.outbox import Outbox, pack_items
+from dray.node.gossip.core.protocol.sync import AntiEntropy, FactReassembler, fragment_fact
 from dray.node.gossip.core.wire import messages
 from dray.node.gossip.core.wire.datagrams import (
     decode_stream_message,

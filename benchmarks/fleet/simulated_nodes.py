@@ -48,11 +48,13 @@ from dray.node.agent.core.published_endpoints import build_endpoint
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.null_adapters import NullDiscovery
 from dray.node.certificate.files import CertificateStore
-from dray.node.certificate.renewal import CertificateRenewer
-from dray.node.certificate.scheduler_client import SchedulerCertificateClient
+from dray.node.certificate.renewal import CertificateRenewer, SchedulerCertificateClient
 from dray.node.gossip.core.config import NodeIdentity, SwimParameters
-from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
-from dray.node.gossip.core.facts.zones import ZONE_FACT_NAME
+from dray.node.gossip.core.facts.packing import (
+    ZONE_FACT_NAME,
+    encode_service_facts,
+    service_fact_name,
+)
 from dray.node.gossip.core.interface import GossipAddress
 from dray.node.resources.core.capacity import compute_capacity, compute_system_reserve
 from dray.node.resources.proc_files import read_host_counters

@@ -38,10 +38,10 @@ from dray.node.agent.core.assignment import (
     diff_assignment,
     drop_unrelated_jobs,
     find_unmet_dependency,
+    has_new_image_source,
     validate_assignment,
 )
 from dray.node.agent.core.container_request import AttemptSpec, make_placeholder_attempt
-from dray.node.agent.core.image_retries import has_new_image_source
 from dray.node.agent.core.published_endpoints import (
     build_service_facts,
     has_endpoint,
@@ -64,15 +64,18 @@ from dray.node.agent.logs.archive import LogArchive
 from dray.node.agent.logs.archiver import LogArchiver
 from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.logs.reader import LogReader, NodeLogs
-from dray.node.agent.logs.reader_counts import LogReaderCounts
+from dray.node.agent.logs.sources import LogReaderCounts
 from dray.node.agent.scale_to_zero import ScaleToZeroController
 from dray.node.agent.shutdown import stop_all_containers
 from dray.node.agent.singletons import NullGuard, SingletonGuard, SingletonLeaseManager
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.agent.tasks.docker_sockets import DockerSockets
 from dray.node.agent.tasks.engine_outage import EngineOutageMonitor
-from dray.node.agent.tasks.images import PeerImageFetcher
-from dray.node.agent.tasks.platforms import PlatformChecker, read_emulated_architectures
+from dray.node.agent.tasks.images import (
+    PeerImageFetcher,
+    PlatformChecker,
+    read_emulated_architectures,
+)
 from dray.node.agent.tasks.task_runner import TaskRunner
 from dray.node.agent.tasks.task_steps import TaskStepExecutor, VolumePreparer
 from dray.node.agent.tasks.task_table import TaskTable
@@ -86,7 +89,7 @@ from dray.node.agent.unhealthy_tasks import UnhealthyTaskController
 from dray.node.agent.volume_removal import VolumeRemover
 from dray.node.core.usable_endpoints import has_ready_endpoint
 from dray.node.dns.core.resolver import RECORD_TTL_S
-from dray.node.gossip.core.facts.zones import preference_fact_name
+from dray.node.gossip.core.facts.packing import preference_fact_name
 from dray.node.interfaces import Discovery, NodeNetwork
 from dray.node.runtime.interface import (
     Container,
@@ -108,9 +111,8 @@ ADOPTION_WAIT_S: Final = 3.0  # for the engine, before a new daemon publishes it
 RESYNC_INTERVAL_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
 ENGINE_RETRY_INTERVAL_S: Final = 0.5
 HEALTH_RECHECK_INTERVAL_S: Final = 1.0  # while a backup's pause explains failed checks
-EXIT_REPORT_HOLD_S: Final = (
-    0.5  # how long an exit stays reported, so that no scheduling round misses it
-)
+# How long an exit stays reported, so that no scheduling round misses it.
+EXIT_REPORT_HOLD_S: Final = 0.5
 # How long clients go on using an endpoint after all name servers and VIP tables have dropped it:
 # the TTL of their cached answers, and connections that are being made meanwhile.
 _CLIENT_DNS_CACHE_S: Final = RECORD_TTL_S + 0.5
@@ -309,9 +311,8 @@ class Agent:
         if frozenset(change.orphans) != self.tasks.orphan_ids:
             self.tasks.orphan_ids = frozenset(change.orphans)
             self.tasks.changed.notify()
-            await (
-                self.tasks.flush()
-            )  # before the assignment is written, which would stop them otherwise
+            # Before the assignment is written, which would stop them otherwise.
+            await self.tasks.flush()
         if before != assigned:
             await asyncio.to_thread(self._parts.disk.write_assignment, assigned)
         for state in tuple(self.tasks.states.values()):
@@ -779,9 +780,8 @@ class Agent:
                 event.kind is RuntimeEventKind.STARTED
                 and event.container_id in self._may_restart_by_exited_id
             ):
-                del self._may_restart_by_exited_id[
-                    event.container_id
-                ]  # a user ran `docker restart`
+                # A user ran `docker restart`.
+                del self._may_restart_by_exited_id[event.container_id]
                 self._outage_monitor.mark_running(event.container_id)
                 self.tasks.changed.notify()
                 if event.identity is not None:
@@ -900,9 +900,8 @@ class Agent:
         known = {task.container_id: task for task in before if task.state is AttemptState.RUNNING}
         running = await self._parts.runtime.list_running_health(self.cluster_id)
         for container_id in known.keys() - running.keys():
-            self._wake_runner(
-                known[container_id].task_id
-            )  # its runner inspects the container again
+            # Its runner inspects the container again.
+            self._wake_runner(known[container_id].task_id)
         has_drifted = (
             running.keys() - known.keys() - self._ignored_container_ids
             or running.keys()

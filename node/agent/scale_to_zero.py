@@ -126,9 +126,8 @@ class ScaleToZeroController:
         )
         is_busy = now_s - busy_at_s < IDLE_TIMEOUT_S
         if state.is_scaled_to_zero:
-            if is_busy or not self._may_scale_to_zero(
-                task_id
-            ):  # also if it was falling asleep then
+            # Also if it was falling asleep then.
+            if is_busy or not self._may_scale_to_zero(task_id):
                 self._apply_event(task_id, ConnectionArrived())
         elif state.state is not AttemptState.RUNNING:
             return

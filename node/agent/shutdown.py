@@ -13,7 +13,7 @@ from dray.model import AttemptState, ServiceKey, TaskSpecEntry
 from dray.names import TaskId
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import HostShuttingDown, TaskState
-from dray.node.agent.tasks.stopping import stop_container
+from dray.node.agent.tasks.lifecycle import stop_container
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 
@@ -24,9 +24,8 @@ __all__ = [
     "stop_without_agent",
 ]
 
-STOP_TIMEOUT_MARGIN_S: Final = (
-    30.0  # beyond the grace periods: for the engine, and for endpoints to be withdrawn
-)
+# Beyond the grace periods: for the engine, and for endpoints to be withdrawn.
+STOP_TIMEOUT_MARGIN_S: Final = 30.0
 _STOPPABLE_STATES: Final = frozenset(
     {AttemptState.CREATING, AttemptState.STARTING, AttemptState.RUNNING}
 )

@@ -22,7 +22,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.guard.guard import GuardedTask
 from dray.node.guard.process import STOP_GRACE_S
-from dray.node.runtime.core.signals import signal_number
+from dray.node.runtime.core.exits import signal_number
 from dray.node.system.signals import ChangeSignal, wait_at_most
 
 __all__ = ["OVERDUE_REMAINING_S", "NullGuard", "SingletonGuard", "SingletonLeaseManager"]
@@ -87,9 +87,8 @@ class SingletonLeaseManager:
         self._log = log
         self._leases = LeaseTable()
         self._guarded_tasks: dict[TaskId, GuardedTask] = {}
-        self._signalled_container_ids: dict[
-            TaskId, str
-        ] = {}  # containers that got their stop signal
+        # Containers that got their stop signal.
+        self._signalled_container_ids: dict[TaskId, str] = {}
         self._write_lock = asyncio.Lock()
         self._leases_changed = ChangeSignal()  # also sent when a task comes or goes
         self._has_claimed_all_running = False

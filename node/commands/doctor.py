@@ -9,6 +9,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TextIO
 
+from dray.access.certificate_info import read_validity
+from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.cluster.etcd_directories import OWN_FOLDER
 from dray.errors import DrayError, FailedPrecondition
@@ -19,7 +21,9 @@ from dray.machine.restart_settings import (
 )
 from dray.machine.superseded import read_stale_etcd_marker
 from dray.node.agent.disk.data_directory import DataDirectory
-from dray.node.certificate.doctor import find_certificate_problems
+from dray.node.certificate.core.renewal_timing import format_utc_time, is_expiring_soon
+from dray.node.certificate.core.tls_diagnosis import diagnose_tls_failure
+from dray.node.certificate.renewal import probe_schedulers
 from dray.node.features.identity.clones import CLONE_HINT, describe_clone, read_host_record
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.observed import ObservedNetwork, find_detached_container_veths
@@ -35,15 +39,14 @@ from dray.node.network.docker_network import NAT_UNPROTECTED_OPTION, DockerNetwo
 from dray.node.network.doctor.connectivity import (
     ConnectivityReport,
     connectivity_problems,
+    find_encryption_problems,
     probe_connectivity,
 )
-from dray.node.network.doctor.encryption import find_encryption_problems
 from dray.node.network.linux import kernel
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.peer_paths import read_route_mtus
 from dray.node.settings import NodeSettings
-
-__all__ = ["HostDiagnosis", "check_host", "diagnose", "format_repair_command", "print_problems"]
+from dray.tls import TlsFiles
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,3 +259,38 @@ def format_repair_command(
         ),
     }[step.kind]
     return f"{prefix}{shlex.quote(step.command) if is_nft else step.command}"
+
+
+def find_certificate_problems(
+    files: TlsFiles | None, schedulers: tuple[HostPort, ...], now_unix_s: float
+) -> tuple[tuple[str, str], ...]:
+    """Return (problem, fix) pairs for the node's certificate and clock. Blocks.
+
+    Args:
+        files: The certificate; None: the node has none.
+        schedulers: The schedulers that the node connects to.
+        now_unix_s: The host's clock.
+    """
+    if files is None:
+        return ()
+    try:
+        tls = files.read()
+    except FailedPrecondition as error:
+        return ((error.message, "restore the file, or join again: `dray join ADDRESS --token …`"),)
+    validity, is_issued = read_validity(tls.cert), bool(tls.server_name)
+    handshake = probe_schedulers(schedulers, files)
+    diagnosis = diagnose_tls_failure(validity, handshake, now_unix_s, is_issued=is_issued)
+    if diagnosis is not None:
+        return ((diagnosis.problem, diagnosis.remedy),)
+    if is_expiring_soon(validity, now_unix_s):
+        reason = "the log says why it was not renewed: journalctl -u dray-node"
+        repair = (
+            reason if is_issued else "replace it before then; the daemon reloads it automatically"
+        )
+        return (
+            (
+                f"this node's certificate expires on {format_utc_time(validity.expires_unix_s)}",
+                repair,
+            ),
+        )
+    return ()

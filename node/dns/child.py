@@ -11,13 +11,6 @@ takes over or no container is left.
 
 from __future__ import annotations
 
-import sys
-
-from dray.node.system.signals import wait_at_most
-
-if __name__ == "__main__":
-    sys.modules["ssl"] = None  # type: ignore[assignment]  # asyncio does without, and it takes 2 MB
-
 import asyncio
 import contextlib
 import ctypes
@@ -27,6 +20,7 @@ import os
 import random
 import signal
 import socket
+import sys
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -40,18 +34,12 @@ from dray.node.dns.core.resolv_conf import parse_resolv_conf, select_upstreams
 from dray.node.dns.frames import Kind, encode_frame, read_frame
 from dray.node.dns.handover import HandoverPaths, HandoverSocket, send_handover
 from dray.node.dns.nameserver import DnsServer, yield_to_queries
-from dray.node.dns.priority import (
-    CPU_CHECK_INTERVAL_S,
-    REALTIME_CPU_SHARE_MAX,
-    PriorityPolicy,
-    set_scheduling_priority,
-)
 from dray.node.dns.sockets import BoundSockets
+from dray.node.system.signals import wait_at_most
 
 if TYPE_CHECKING:
     from dray.views import DnsQuery
 
-__all__ = ["main"]
 
 RESOLV_CONF_BYTES_MAX: Final = 65_536
 ORPHAN_POLL_INTERVAL_S: Final = 1.0  # between checks for a successor and for remaining clients
@@ -89,9 +77,8 @@ class _ServerProcess:
         self._client_addresses: tuple[str, ...] = ()
         self._serving_event = asyncio.Event()
         self._is_orphaned = False
-        self._handover_ended = (
-            asyncio.Event()
-        )  # a connected daemon has exited, or has started its own server
+        # A connected daemon has exited, or has started its own server.
+        self._handover_ended = asyncio.Event()
 
     async def run(self, reader: asyncio.StreamReader, bound: BoundSockets) -> None:
         """Serve until the daemon exits, or beyond that if a handover socket is configured."""
@@ -281,6 +268,12 @@ class _ServerProcess:
         return faults
 
 
+CPU_CHECK_INTERVAL_S: Final = 0.2  # between checks of the CPU usage
+REALTIME_CPU_SHARE_MAX: Final = 0.3  # of one CPU, or about 20,000 queries per second
+REALTIME_COOLDOWN_S: Final = 3.0  # time below that share before returning to real-time
+FALLBACK_NICENESS: Final = -10
+
+
 def _fingerprint_file(path: Path) -> tuple[int, ...]:
     """Return a fingerprint that changes with the file; empty if the file is missing."""
     try:
@@ -378,6 +371,54 @@ def main() -> None:
     for listening in (*bound.udp, *bound.tcp):
         listening.setblocking(False)
     asyncio.run(_serve(arguments["control"], bound, handover_paths))
+
+
+# ---- priority ------------------------------------------------------------------------------------
+# Runs the DNS server process with real-time priority as long as its CPU usage is low. A query takes
+# microseconds, so on a busy host it should not wait for other processes. Under high usage (a query
+# flood) the process drops to normal scheduling with a negative nice value, until usage has been low
+# for a while, so that a flood cannot starve the host. `PriorityPolicy` decides (pure), and
+# `set_scheduling_priority` sets the scheduling class.
+
+
+class PriorityPolicy:
+    """Decides from the processor time used lately whether the process runs in real time."""
+
+    def __init__(self) -> None:
+        """Start in the real-time class."""
+        self.is_realtime = True
+        self._low_usage_duration_s = 0.0
+
+    def record_cpu_usage(self, used_s: float, passed_s: float) -> bool:
+        """Note the processor time used; return whether `is_realtime` has changed.
+
+        Args:
+            used_s: Processor time since the last call.
+            passed_s: Time since then, > 0.
+        """
+        was_realtime = self.is_realtime
+        if used_s > REALTIME_CPU_SHARE_MAX * passed_s:
+            self._low_usage_duration_s = 0.0
+            self.is_realtime = False
+        else:
+            self._low_usage_duration_s += passed_s
+            self.is_realtime = was_realtime or self._low_usage_duration_s >= REALTIME_COOLDOWN_S
+        return self.is_realtime is not was_realtime
+
+
+def set_scheduling_priority(*, is_urgent: bool) -> None:
+    """Set the scheduling class of this process, where that is permitted."""
+    with contextlib.suppress(OSError):
+        if is_urgent:
+            flags = os.SCHED_RR | os.SCHED_RESET_ON_FORK
+            os.sched_setscheduler(0, flags, os.sched_param(1))
+        else:
+            os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
+            os.setpriority(os.PRIO_PROCESS, 0, FALLBACK_NICENESS)
+
+
+if __name__ == "__main__":
+    sys.modules["ssl"] = None  # type: ignore[assignment]  # asyncio does without, and it takes 2 MB
 
 
 if __name__ == "__main__":

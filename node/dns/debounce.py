@@ -17,9 +17,8 @@ from dray.node.interfaces import ViewSource
 __all__ = ["DebouncedViewSource"]
 
 ADDITIONS_DEBOUNCE_S: Final = 1.0
-POLL_INTERVAL_S: Final = (
-    0.05  # least time between two checks whether a delayed change has become urgent
-)
+# Least time between two checks whether a delayed change has become urgent.
+POLL_INTERVAL_S: Final = 0.05
 
 
 class DebouncedViewSource:

@@ -20,6 +20,7 @@ import dataclasses
 import itertools
 import random
 import socket
+import struct
 from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
@@ -41,10 +42,7 @@ from dray.node.dns.core.upstream import (
     validate_response,
 )
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query
-from dray.node.dns.tcp_framing import receive_message, send_message
 from dray.node.system.signals import cancel_and_wait
-
-__all__ = ["NEXT_SERVER_DELAY_S", "Forwarder", "PendingQuery", "is_loop_probe"]
 
 NEXT_SERVER_DELAY_S: Final = 0.4  # after which the next server is asked as well
 TIMEOUT_WITH_STALE_S: Final = 1.0  # timeout when a stale response is available
@@ -58,6 +56,8 @@ UNRESPONSIVE_SERVER_PENALTY_S: Final = 10.0  # how long an unresponsive server i
 RECEIVED_BYTES_MAX: Final = 65_535
 _LOOP_PROBE_LABEL: Final = "_loop"
 _TXT_TYPE: Final = 16
+
+_LENGTH_PREFIX: Final = struct.Struct("!H")
 
 
 @dataclass(frozen=True, slots=True)
@@ -348,3 +348,36 @@ def _open_socket(address: HostPort, kind: socket.SocketKind) -> Iterator[socket.
     family = socket.AF_INET6 if ":" in address.host else socket.AF_INET
     with socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as opened:
         yield opened
+
+
+async def receive_message(connection: socket.socket, size_bytes_max: int) -> bytes:
+    """Return the next message of a connection.
+
+    Raises:
+        ConnectionError: It ended before, or the message is larger than allowed.
+    """
+    (size,) = _LENGTH_PREFIX.unpack(await _receive_exactly(connection, _LENGTH_PREFIX.size))
+    if size > size_bytes_max:
+        raise ConnectionAbortedError(f"a message of {size} bytes; the limit is {size_bytes_max}")
+    return await _receive_exactly(connection, size)
+
+
+async def send_message(connection: socket.socket, message: bytes) -> None:
+    """Send a message.
+
+    Raises:
+        OSError: The connection failed.
+    """
+    loop = asyncio.get_running_loop()
+    await loop.sock_sendall(connection, _LENGTH_PREFIX.pack(len(message)) + message)
+
+
+async def _receive_exactly(connection: socket.socket, size: int) -> bytes:
+    loop = asyncio.get_running_loop()
+    received = bytearray()
+    while len(received) < size:
+        part = await loop.sock_recv(connection, size - len(received))
+        if not part:
+            raise ConnectionResetError("the connection closed in the middle of a message")
+        received += part
+    return bytes(received)

@@ -44,9 +44,14 @@ from dray.node.dns.core.wire import (
     parse_query,
 )
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone
-from dray.node.dns.forward import Forwarder, PendingQuery, is_loop_probe
+from dray.node.dns.forward import (
+    Forwarder,
+    PendingQuery,
+    is_loop_probe,
+    receive_message,
+    send_message,
+)
 from dray.node.dns.sockets import BoundSockets, bind_sockets
-from dray.node.dns.tcp_framing import receive_message, send_message
 
 __all__ = ["DnsServer", "ServerConfig", "ServerCounts", "yield_to_queries"]
 

@@ -13,8 +13,13 @@ is missing while a restarted daemon's gossip and agent are still loading.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
-from collections.abc import Callable, Mapping
+import json
+import os
+import socket
+import sys
+from collections.abc import AsyncIterator, Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -28,33 +33,32 @@ from dray.node.dns.core.feed import DeltaEncoder, extract_zone_members
 from dray.node.dns.core.zone import DnsClient
 from dray.node.dns.frames import Kind, encode_frame, read_frame
 from dray.node.dns.handover import HandoverPaths, PreviousServer, find_previous_server
-from dray.node.dns.process import spawn_server_process
 from dray.node.dns.sockets import BoundSockets, bind_sockets
 from dray.node.interfaces import ViewSource
 from dray.node.system.signals import wait_at_most
+from dray.node.system.systemd import wrap_in_systemd_scope
 from dray.utils.backoff import Backoff
 from dray.utils.polling import poll
+from dray.utils.processes import start_process, stop_process
 from dray.views import DnsAnswer, DnsQuery
-
-__all__ = ["HandoverPaths", "NodeDns"]
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
 MEMBER_SYNC_INTERVAL_S: Final = 1.0  # how old the names of nodes may be
-UPDATE_TIME_FRACTION_MAX: Final = (
-    0.05  # share of time spent sending updates while gossip keeps changing
-)
+# Share of time spent sending updates while gossip keeps changing.
+UPDATE_TIME_FRACTION_MAX: Final = 0.05
 UPDATE_DELAY_MAX_S: Final = 0.25  # the longest delay that this adds to an update
 SERVICES_PER_MESSAGE_MAX: Final = 16  # in one message: about 2 ms of the server's time
 CLIENTS_MAX: Final = 4_096  # addresses of the node's containers
 PENDING_EXPLAINS_MAX: Final = 64  # explanations that are waited for
 CONTROL_READ_BUFFER_BYTES: Final = 2**20
 BACKOFF_RESET_AFTER_S: Final = 10.0  # after this much uptime the restart backoff is reset
-CATCH_UP_TIMEOUT_S: Final = (
-    10.0  # to catch up with a predecessor; data still missing is then dropped
-)
+# To catch up with a predecessor; data still missing is then dropped.
+CATCH_UP_TIMEOUT_S: Final = 10.0
 HANDOVER_TIMEOUT_S: Final = 20.0  # a server that cannot start holds up no task for longer
 CATCH_UP_POLL_INTERVAL_S: Final = 0.05
 RESTART_BACKOFF: Final = Backoff(first_s=0.1, max_s=5.0)
+
+SYSTEMD_SCOPE_DESCRIPTION: Final = "dray DNS server; keeps running while the node daemon restarts"
 
 
 class NodeDns:
@@ -360,3 +364,67 @@ def _reraise_unexpected_error(task: asyncio.Task[None]) -> None:
         error = error.exceptions[0]
     if error is not None and not isinstance(error, ConnectionError):
         raise error
+
+
+# ---- process -------------------------------------------------------------------------------------
+# Spawns the DNS server process and passes it its sockets. By default it is a child of the daemon,
+# which kills it on stop. A server that must outlive the daemon (`handover`) daemonizes itself.
+# Under systemd it also gets its own scope, because stopping a unit kills everything in its control
+# group.
+
+
+@contextlib.asynccontextmanager
+async def spawn_server_process(
+    bound: BoundSockets, staying: HandoverPaths | None
+) -> AsyncIterator[tuple[asyncio.subprocess.Process | None, socket.socket]]:
+    """Yield the server process (None if it daemonizes) and our end of the control socket.
+
+    Raises:
+        Unavailable: It cannot be started.
+    """
+    daemon_end, server_end = socket.socketpair()
+    with daemon_end, server_end:
+        daemon_end.setblocking(False)
+        arguments = {
+            "parent": os.getpid(),
+            "control": server_end.fileno(),
+            "udp": [sock.fileno() for sock in bound.udp],
+            "tcp": [sock.fileno() for sock in bound.tcp],
+            "staying": None
+            if staying is None
+            else [str(staying.socket_path), str(staying.clients_dir)],
+        }
+        command = (sys.executable, "-P", "-m", "dray.node.dns.child", json.dumps(arguments))
+        inherited_fds = (server_end.fileno(), *arguments["udp"], *arguments["tcp"])  # type: ignore[misc]
+        if staying is not None:
+            await _start_detached(command, inherited_fds)
+            server_end.close()
+            yield None, daemon_end
+            return
+        process = await _start_process(command, inherited_fds)
+        server_end.close()
+        try:
+            yield process, daemon_end
+        finally:
+            await stop_process(process)
+
+
+async def _start_detached(command: tuple[str, ...], inherited_fds: tuple[int, ...]) -> None:
+    """Start a server that goes into the background, and wait until it has."""
+    scoped_command = await asyncio.to_thread(
+        wrap_in_systemd_scope, command, "dray-names", SYSTEMD_SCOPE_DESCRIPTION
+    )
+    for candidate in dict.fromkeys((scoped_command, command)):  # unscoped if systemd refuses
+        process = await _start_process(candidate, inherited_fds)
+        if await process.wait() == 0:
+            return
+    raise Unavailable(f"the DNS server failed to start: exit status {process.returncode}")
+
+
+async def _start_process(
+    command: tuple[str, ...], inherited_fds: tuple[int, ...]
+) -> asyncio.subprocess.Process:
+    try:
+        return await start_process(command, pass_fds=inherited_fds)
+    except OSError as error:
+        raise Unavailable(f"the DNS server failed to start: {error.strerror}") from error

@@ -43,9 +43,8 @@ _BPF_RETURN_A: Final = 0x16
 _NETWORK_HEADER_OFFSET: Final = 0xFFF0_0000  # SKF_NET_OFF
 _IPV4_SOURCE_OFFSET: Final = 12
 _IPV6_SOURCE_LAST_WORD_OFFSET: Final = 20  # the last four of its 16 bytes
-_HASH_MULTIPLIER: Final = (
-    0x9E37_79B1  # spreads neighbouring addresses (Knuth's multiplicative hashing)
-)
+# Spreads neighbouring addresses (Knuth's multiplicative hashing).
+_HASH_MULTIPLIER: Final = 0x9E37_79B1
 
 
 @dataclass(slots=True)

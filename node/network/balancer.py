@@ -29,6 +29,7 @@ from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core import plan
 from dray.node.network.core.attachments import AttachedTask
 from dray.node.network.core.ipam import gateway_address_of
+from dray.node.network.core.table.handover import PreviousTable
 from dray.node.network.core.table.isolation import TaskFirewallInfo, build_isolation_entries
 from dray.node.network.core.table.load_balancing import (
     NodePort,
@@ -39,10 +40,9 @@ from dray.node.network.core.table.load_balancing import (
     ingress_mode_ports,
     service_match_entries,
 )
-from dray.node.network.core.table.previous_table import PreviousTable
 from dray.node.network.core.table.state import NftEntries, NftEntry, NftTableState
+from dray.node.network.linux.bridge_ports import HairpinModeTracker
 from dray.node.network.linux.firewall import Firewall
-from dray.node.network.linux.hairpins import HairpinModeTracker
 from dray.node.network.linux.port_claims import PortClaim, PortClaims
 
 __all__ = ["LoadBalancerTable"]
@@ -153,11 +153,6 @@ class LoadBalancerTable:
     def is_handing_over(self) -> bool:
         """Whether the previous daemon's table is served as well."""
         return self._previous_table is not None
-
-    @property
-    def gateway_address(self) -> str:
-        """The node's own address in its subnet."""
-        return self._table.layout.gateway
 
     @property
     def next_conntrack_scan_at_s(self) -> float:
@@ -339,9 +334,8 @@ class LoadBalancerTable:
             return
         self._recompute_services(view, self._changed_services)
         self._changed_services = set()
-        self._recompute_services(
-            view, self._port_errors_by_service
-        )  # others may have given the ports up
+        # Others may have given the ports up.
+        self._recompute_services(view, self._port_errors_by_service)
         while self._services_that_lost_ports:
             services, self._services_that_lost_ports = self._services_that_lost_ports, set()
             self._recompute_services(view, services)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Sequence
+import socket
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Final
 
@@ -14,7 +15,7 @@ from dray.clock import Clock
 from dray.cluster.mesh import PUBLIC_ADDRESS_LABEL, is_mesh_address
 from dray.cluster.ports import PATH_PROBE_PORTS
 from dray.daemon.tasks import wait_for_first
-from dray.errors import DrayError
+from dray.errors import DrayError, FailedPrecondition
 from dray.model import NodePaths
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.core.mesh.routing import render_relay_pause
@@ -22,14 +23,7 @@ from dray.node.network.core.mesh.selector import Datagram, PathSelector, list_pr
 from dray.node.network.core.wireguard import describe_tunnel_ports, list_key_numbers
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux import wireguard
-from dray.node.network.linux.probe_sockets import (
-    find_local_hosts,
-    open_probe_sockets,
-    resolve_hosts,
-)
 from dray.node.network.wireguard_keys import WireGuardKeys
-
-__all__ = ["MeshPaths"]
 
 READ_INTERVAL_S: Final = 5.0  # between runs of `wg show` while all paths work
 RESOLVE_INTERVAL_S: Final = 60.0
@@ -38,6 +32,11 @@ CUT_OFF_FAULT_S: Final = 15.0
 NEXT_KEY_WAIT_S: Final = 15.0  # for a new key's paths to become as direct as the old one's
 REPORTED_CHANGE_MIN: Final = 0.2  # a round trip is reported again when it changes by this share
 REPORTED_CHANGE_MIN_MS: Final = 2
+
+_DATAGRAMS_PER_READ_MAX: Final = 256
+_DATAGRAM_BYTES_MAX: Final = 512
+_IP_PKTINFO: Final = 8  # linux/in.h
+_ANY_IPV6_HOST: Final = "2001:db8::1"  # selects the default route; nothing is sent to it
 
 
 class MeshPaths:
@@ -156,3 +155,91 @@ def _is_similar(old: NodePaths | None, new: NodePaths) -> bool:
         return False
     change_ms = abs(new.round_trip_ms - old.round_trip_ms)
     return change_ms <= max(REPORTED_CHANGE_MIN_MS, REPORTED_CHANGE_MIN * old.round_trip_ms)
+
+
+@contextlib.contextmanager
+def open_probe_sockets(
+    port: int,
+    respond: Callable[[bytes, HostPort], Datagram | None],
+) -> Iterator[Callable[[Datagram], None]]:
+    """Pass each datagram to `respond` and send its reply; yield a function that sends.
+
+    Raises:
+        FailedPrecondition: The port is in use.
+    """
+    loop, sockets = asyncio.get_running_loop(), dict[bool, socket.socket]()
+
+    def send(datagram: Datagram) -> None:
+        destination = datagram.destination
+        with contextlib.suppress(OSError, KeyError):  # no route, or no IPv6
+            sockets[":" in destination.host].sendto(
+                datagram.data, (destination.host, destination.port)
+            )
+
+    with contextlib.ExitStack() as stack:
+        try:
+            sockets[False] = stack.enter_context(_open_socket(socket.AF_INET, port))
+        except OSError as error:
+            raise FailedPrecondition(
+                f"cannot use UDP port {port}: {error.strerror}",
+                hint=f"`ss -ulnp sport = {port}` shows what has it",
+            ) from error
+        with contextlib.suppress(OSError):  # IPv6 is disabled
+            sockets[True] = stack.enter_context(_open_socket(socket.AF_INET6, port))
+        for opened in sockets.values():
+            loop.add_reader(opened, _receive, opened, respond)
+            stack.callback(loop.remove_reader, opened)
+        yield send
+
+
+def _open_socket(family: socket.AddressFamily, port: int) -> socket.socket:
+    with contextlib.ExitStack() as cleanup:
+        opened = cleanup.enter_context(
+            socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        )
+        if family is socket.AF_INET6:
+            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+            opened.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+        else:
+            opened.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+        opened.bind(("", port))
+        cleanup.pop_all()
+        return opened
+
+
+def _receive(opened: socket.socket, respond: Callable[[bytes, HostPort], Datagram | None]) -> None:
+    for _ in range(_DATAGRAMS_PER_READ_MAX):
+        try:
+            data, control, _, source = opened.recvmsg(_DATAGRAM_BYTES_MAX, socket.CMSG_SPACE(20))
+        except OSError:
+            return
+        if (reply := respond(data, HostPort(source[0], source[1]))) is not None:
+            # From the address that was called, as WireGuard does, but by any interface.
+            is_ipv6 = opened.family is socket.AF_INET6
+            control = [
+                (level, kind, info[:16] + bytes(4) if is_ipv6 else bytes(4) + info[4:])
+                for level, kind, info in control
+            ]
+            with contextlib.suppress(OSError):
+                opened.sendmsg([reply.data], control, 0, source)
+
+
+def find_local_hosts(destinations: Iterable[str]) -> list[str]:
+    """Return this host's source addresses towards IP addresses, and its IPv6 default one."""
+    sources = []
+    for host in (*destinations, _ANY_IPV6_HOST):
+        family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect((host, 1))
+            sources.append(probe.getsockname()[0])
+    return list(dict.fromkeys(sources))
+
+
+def resolve_hosts(hosts: Iterable[str]) -> list[str]:
+    """Return the IP addresses of names or addresses, as far as they resolve. Blocks."""
+    addresses = []
+    for host in hosts:
+        with contextlib.suppress(OSError, UnicodeError):
+            entries = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
+            addresses += [str(entry[4][0]) for entry in entries]
+    return list(dict.fromkeys(addresses))

@@ -42,7 +42,11 @@ from dray.node.interfaces import (
     TaskNetworkAttachment,
 )
 from dray.node.network.balancer import LoadBalancerTable
-from dray.node.network.core.check_interval import INTERVAL_MIN_S, CheckBackoff
+from dray.node.network.core.check_triggers import (
+    BRIDGE_JOIN_TIMEOUT_S,
+    INTERVAL_MIN_S,
+    CheckBackoff,
+)
 from dray.node.network.core.ipv6_plan import wants_ipv6
 from dray.node.network.core.observed import (
     ObservedNetwork,
@@ -59,23 +63,21 @@ from dray.node.network.core.plan import (
 )
 from dray.node.network.core.table.handover import HANDOVER_MAX_S
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
-from dray.node.network.core.unbridged_links import BRIDGE_JOIN_TIMEOUT_S
 from dray.node.network.core.wireguard import get_interface_name, list_key_numbers
 from dray.node.network.docker_network import DockerNetworkClient
 from dray.node.network.encryption import TunnelEncryption
 from dray.node.network.faults import NetworkFaults
-from dray.node.network.ipv6.containers import ContainerConnector
 from dray.node.network.ipv6.host import is_ipv6_enabled
-from dray.node.network.ipv6.node_ipv6 import NodeIpv6
+from dray.node.network.ipv6.node_ipv6 import ContainerConnector, NodeIpv6
 from dray.node.network.linux import kernel
+from dray.node.network.linux.bridge_ports import detach_legacy_bpf
 from dray.node.network.linux.container_sockets import (
     count_open_connections,
     is_listening,
     list_inbound_connections,
 )
-from dray.node.network.linux.firewalld import add_tunnel_to_trusted_zone
+from dray.node.network.linux.kernel import add_tunnel_to_trusted_zone
 from dray.node.network.linux.kernel_events import NetworkWatcher
-from dray.node.network.linux.legacy_bpf import detach_legacy_bpf
 from dray.node.network.linux.port_claims import PortClaims
 from dray.node.network.peer_paths import PeerPathMonitor
 from dray.node.network.table_writer import TableWriter
@@ -138,9 +140,8 @@ class OverlayNetwork:
         self._is_ready = False  # a check has succeeded since the node got its subnet
         self._repair_lock = asyncio.Lock()
         self._repair_count = 0  # checks that found a problem
-        self._bridge_join_wait_total_s = (
-            0.0  # time that checks slept for starting containers; not work
-        )
+        # Time that checks slept for starting containers; not work.
+        self._bridge_join_wait_total_s = 0.0
 
     # ---- repairs ---------------------------------------------------------------------------------
 

@@ -24,7 +24,6 @@ class PortReporter:
     """The ports in the table as last written."""
 
     def __init__(self, claims: PortClaims, clock: Clock) -> None:
-        """Start without ports."""
         self._claims = claims
         self._clock = clock
         self._services: tuple[ServicePorts, ...] = ()

@@ -17,7 +17,6 @@ from dray.model import FactView
 from dray.names import TaskId
 from dray.node.interfaces import Discovery, NetworkConfig, NetworkPeer
 from dray.node.network.balancer import LoadBalancerTable
-from dray.node.network.coalesced_run import CoalescingRunner
 from dray.node.network.core.attachments import AttachedTask
 from dray.node.network.core.table.handover import TableHandover
 from dray.node.network.faults import NetworkFaults
@@ -25,17 +24,15 @@ from dray.node.network.ipv6.node_ipv6 import NodeIpv6
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaims
 from dray.node.network.port_reports import PortReporter
-from dray.node.network.worker import SerialThreadWorker
+from dray.node.network.worker import CoalescingRunner, SerialThreadWorker
 
 __all__ = ["TableWriter"]
 
 WRITE_INTERVAL_MIN_S: Final = 0.05  # between two writes of the table, however often gossip changes
-WRITE_INTERVAL_MAX_S: Final = (
-    0.25  # well below the time for which a withdrawn endpoint still serves
-)
-WRITE_TIME_FRACTION_MAX: Final = (
-    0.1  # of the time that is spent writing while gossip keeps changing
-)
+# Well below the time for which a withdrawn endpoint still serves.
+WRITE_INTERVAL_MAX_S: Final = 0.25
+# The share of time that is spent writing while gossip keeps changing.
+WRITE_TIME_FRACTION_MAX: Final = 0.1
 STARTUP_POLL_INTERVAL_S: Final = 1.0  # between checks of whether the table was started
 
 
@@ -72,12 +69,10 @@ class TableWriter:
         self._config: NetworkConfig | None = None
         self._balancer: LoadBalancerTable | None = None
         self._view: FactView | None = None
-        self._handover: TableHandover | None = (
-            None  # while an earlier daemon's table is served as well
-        )
-        self._pending_changes: deque[Callable[[LoadBalancerTable], None]] = (
-            deque()
-        )  # not written yet
+        # While an earlier daemon's table is served as well.
+        self._handover: TableHandover | None = None
+        # Not written yet.
+        self._pending_changes: deque[Callable[[LoadBalancerTable], None]] = deque()
         self._write_lock = asyncio.Lock()
         self._coalesced_write = CoalescingRunner(self._write_changes, self._write_lock)
 

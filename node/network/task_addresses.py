@@ -4,17 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
 from dray.clock import Clock
 from dray.cluster.ipv6 import map_to_ipv6
 from dray.errors import DrayError
-from dray.model import ProjectParts, PublishedPort, TaskAssignment, TaskTemplate
+from dray.model import (
+    ProjectParts,
+    PublishedPort,
+    PublishMode,
+    ServiceKey,
+    TaskAssignment,
+    TaskTemplate,
+)
 from dray.names import DOCKER_NETWORK, TaskId
 from dray.node.interfaces import AttachRefused, TaskNetworkAttachment
-from dray.node.network.coalesced_run import CoalescingRunner
 from dray.node.network.core.attachments import (
     AttachedTask,
     Attachments,
@@ -25,14 +31,12 @@ from dray.node.network.core.attachments import (
 )
 from dray.node.network.core.ipam import NoFreeAddress, allocate_address, gateway_address_of
 from dray.node.network.core.table.isolation import build_task_firewall_info
-from dray.node.network.host_ports import HostPortAllocator
-from dray.node.network.linux.port_claims import PortClaims
+from dray.node.network.core.table.load_balancing import NFT_PROTOCOL_NAMES, NodePort
+from dray.node.network.linux.port_claims import PortClaim, PortClaims
 from dray.node.network.table_writer import TableWriter
-from dray.node.network.worker import SerialThreadWorker
+from dray.node.network.worker import CoalescingRunner, SerialThreadWorker
 from dray.node.runtime.interface import ContainerNetwork
 from dray.node.system.files import make_directory, read_file, write_file
-
-__all__ = ["ResolvConfRenderer", "TaskAddressManager"]
 
 ResolvConfRenderer = Callable[[TaskAssignment, TaskTemplate, str], str]
 """Content of a task's /etc/resolv.conf; the last argument is its resolver's address."""
@@ -201,3 +205,77 @@ class TaskAddressManager:
         assert self._attachments is not None
         data = serialize_attachments(self._attachments)
         await self._worker.run(write_file, self._directory / "addresses.json", data)
+
+
+class HostPortAllocator:
+    """The ports in host mode of this node's tasks, claimed in the name of their services."""
+
+    def __init__(self, claims: PortClaims) -> None:
+        self._port_claims = claims
+
+    def claim_task_ports(
+        self,
+        service: ServiceKey,
+        ports: Iterable[PublishedPort],
+        tasks: Mapping[TaskId, AttachedTask],
+    ) -> tuple[NodePort, ...] | AttachRefused:
+        """Claim the ports of a new task of a service: all of them, or none.
+
+        Args:
+            service: The task's service.
+            ports: Its ports; those in ingress mode are ignored.
+            tasks: The attached tasks.
+        """
+        claimed_ports: list[NodePort] = []
+        for port in ports:
+            if port.mode is not PublishMode.HOST:
+                continue
+            result = self._claim_port(port, _claim_owner_name(service))
+            if isinstance(result, AttachRefused):
+                self.release_unused_ports(service, tasks)
+                return result
+            claimed_ports.append(result)
+        return tuple(claimed_ports)
+
+    def _claim_port(self, port: PublishedPort, owner: str) -> NodePort | AttachRefused:
+        protocol = NFT_PROTOCOL_NAMES.get(port.protocol)
+        if protocol is None:
+            what = f"{port.protocol.name} ports"
+            return AttachRefused(f"{what} cannot be published: port {port.target} of the service")
+        if port.published and not port.published_end:
+            claim = PortClaim(protocol, port.host_ip, port.published)
+            problem = self._port_claims.claim_port(claim, owner, takes_over=port.takes_over)
+            number: int | None = None if problem else port.published
+        else:
+            numbers = range(port.published, port.published_end + 1) if port.published else ()
+            number = self._port_claims.claim_first_free_port(protocol, port.host_ip, numbers, owner)
+            problem = f"no port of {port.published}-{port.published_end}/{protocol} is free"
+        if number is None:
+            return AttachRefused(f"{problem}: publish another one, or free it", retryable=True)
+        return NodePort(protocol, port.host_ip, number, port.target)
+
+    def reclaim_ports(self, task: AttachedTask) -> None:
+        """Reclaim a running task's ports after a restart; they stay published if that fails."""
+        for port in task.host_ports:
+            self._port_claims.claim_port(
+                PortClaim(port.protocol, port.host_ip, port.published_port),
+                _claim_owner_name(task.service),
+            )
+
+    def release_unused_ports(
+        self, service: ServiceKey, tasks: Mapping[TaskId, AttachedTask]
+    ) -> None:
+        """Release the ports of a service that none of the tasks uses."""
+        self._port_claims.release_all_except(
+            _claim_owner_name(service),
+            [
+                PortClaim(port.protocol, port.host_ip, port.published_port)
+                for task in tasks.values()
+                if task.service == service
+                for port in task.host_ports
+            ],
+        )
+
+
+def _claim_owner_name(service: ServiceKey) -> str:
+    return f"{service.project}/{service.service} (host mode)"

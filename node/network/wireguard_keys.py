@@ -25,7 +25,6 @@ class WireGuardKeys:
     """The key pairs by key number. The methods block, and are called one at a time."""
 
     def __init__(self, directory: Path, log: Logger) -> None:
-        """Read nothing yet."""
         self._directory = directory
         self._log = log
         self._keys: dict[int, X25519PrivateKey] = {}

@@ -53,9 +53,8 @@ from dray.node.system.faults import FaultRegistry
 from dray.node.system.signals import wait_at_most
 from dray.views import Orphan
 
-ATTEMPT_REPORT_DEBOUNCE_S: Final = (
-    0.02  # after a message; changes within this time are the next one
-)
+# After a message; changes within this time are the next one.
+ATTEMPT_REPORT_DEBOUNCE_S: Final = 0.02
 PROBE_REPORT_DEBOUNCE_S: Final = 0.02
 USAGE_REPORT_INTERVAL_S: Final = 5.0
 PULL_REPORT_INTERVAL_S: Final = 1.0
@@ -302,7 +301,6 @@ class AnonymousVolumeInspector:
     def __init__(
         self, runtime: Runtime, list_slot_tasks: Callable[[SlotKey], Sequence[TaskState]]
     ) -> None:
-        """Store the dependencies."""
         self._runtime = runtime
         self._list_slot_tasks = list_slot_tasks
         self._directories: dict[str, str] = {}

@@ -85,9 +85,8 @@ UNRESPONSIVE_HOST_TIMEOUT_S: Final = 2.0  # the same if gossip cannot reach the 
 WRITE_TIMEOUT_S: Final = 30.0  # a leader that does not read for this long is disconnected
 CONTENT_FETCH_TIMEOUT_S: Final = 10.0
 SAVE_RETRY_INTERVAL_S: Final = 2.0  # before retrying an assignment that could not be saved
-LEADER_WAIT_TIMEOUT_S: Final = (
-    10.0  # how long a host reboot waits for a leader to announce itself to
-)
+# How long a host reboot waits for a leader to announce itself to.
+LEADER_WAIT_TIMEOUT_S: Final = 10.0
 LEADER_POLL_INTERVAL_S: Final = 0.1
 GOODBYE_TIMEOUT_S: Final = 2.0  # for the leader to close the stream after a goodbye
 SCHEDULER_ADDRESSES_MAX: Final = 32
@@ -584,9 +583,8 @@ class Session:
         await self._send(AssignmentResult(*assignment.version, refused is None, reason))
         was_retried = assignment.version == self._missing_spec_version
         if refused is not None and refused.kind is RejectionKind.SPEC_MISSING and not was_retried:
-            self._missing_spec_version = (
-                assignment.version
-            )  # once: a new stream sends every revision again
+            # Once: a new stream sends every revision again.
+            self._missing_spec_version = assignment.version
             raise Unavailable("a revision is missing that an earlier message may have contained")
 
     async def _on_config(self, message: node_messages.NodeConfig) -> None:

@@ -20,7 +20,6 @@ class FaultRegistry:
     """All faults of the node, by the component that reported them."""
 
     def __init__(self, clock: Clock, log: Logger) -> None:
-        """Start without faults."""
         self._clock = clock
         self._log = log
         self._faults_by_component: dict[str, dict[FaultKind, Fault]] = {}

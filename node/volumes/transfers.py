@@ -61,12 +61,10 @@ class VolumeTransfers:
     """The transfers of a node. A volume has any number of readers, or one writer."""
 
     def __init__(self, runtime: Runtime, log: Logger) -> None:
-        """Start without transfers."""
         self._runtime = runtime
         self._log = log
-        self._active_transfers: list[
-            tuple[str, bool]
-        ] = []  # volume, and whether it is being replaced
+        # Volume, and whether it is being replaced.
+        self._active_transfers: list[tuple[str, bool]] = []
 
     async def check_project_owns_volume(self, target: VolumeTarget) -> None:
         """Check that a volume belongs to the project that the caller was authorised for.

@@ -30,10 +30,11 @@ from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import (
     AttemptSpec,
     build_container_request,
+    build_placeholder_values,
+    expand_placeholders,
     list_file_requests,
     resolve_non_cluster_network,
 )
-from dray.node.agent.core.placeholders import build_placeholder_values, expand_placeholders
 from dray.node.agent.core.published_endpoints import build_service_facts
 from dray.node.agent.core.task import TaskState
 from dray.node.network.core.table.isolation import TaskFirewallInfo, build_task_firewall_info

@@ -25,8 +25,7 @@ from typing import Final, TypeAlias
 
 from dray.errors import DeadlineExceeded, InvalidRequest, Unavailable
 from dray.model import Health, Healthcheck, HealthcheckKind, MountKind, StringMap
-from dray.node.runtime.core.output_tail import describe_check_failure
-from dray.node.runtime.core.signals import SIGNAL_EXIT_CODE_BASE
+from dray.node.runtime.core.exits import SIGNAL_EXIT_CODE_BASE, describe_check_failure
 from dray.node.runtime.docker.core.create_request import build_create_body, list_required_volumes
 from dray.node.runtime.interface import (
     Container,

@@ -26,7 +26,7 @@ from dray.model import (
     string_map,
 )
 from dray.names import ClusterId, TaskId
-from dray.node.runtime.core.signals import SIGNAL_EXIT_CODE_BASE, signal_number
+from dray.node.runtime.core.exits import SIGNAL_EXIT_CODE_BASE, signal_number
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,

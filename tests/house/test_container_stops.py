@@ -14,7 +14,7 @@ FUNCTIONS = {"signal_container", "stop_writer", "start_freezer"}
 ALLOWED = {
     "agent/core/stop_gate.py": {"Stop"},
     "agent/core/task.py": {"Stop"},  # the stored decision of a task that is stopping
-    "agent/tasks/stopping.py": {"stop"},  # takes a decision
+    "agent/tasks/lifecycle.py": {"stop"},  # takes a decision
     "agent/tasks/task_steps.py": {"remove"},  # containers that have ended, or never ran
     "features/volumes/backups/health_check.py": {
         "remove"
@@ -26,7 +26,7 @@ ALLOWED = {
     "fence/process.py": {"stop_writer"},
     # Pauses for a backup or a snapshot that the leader has ordered; they have a timeout.
     "volumes/capture/coordinator.py": {"start_freezer"},
-    "volumes/pool/instant.py": {"start_freezer"},
+    "volumes/pool/snapshots.py": {"start_freezer"},
 }
 
 

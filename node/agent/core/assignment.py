@@ -8,10 +8,12 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from dray.images import registry_of
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     Assignment,
     AttemptState,
+    ContentKind,
     Dependency,
     DependencyCondition,
     Health,
@@ -24,20 +26,6 @@ from dray.model import (
 )
 from dray.names import ClusterId, NodeId, TaskId
 from dray.node.agent.core.task import TaskState
-
-__all__ = [
-    "TASKS_PER_NODE_MAX",
-    "AssignedTasks",
-    "AssignmentContext",
-    "AssignmentDiff",
-    "RejectedAssignment",
-    "RejectionKind",
-    "describe_orphan_conflict",
-    "diff_assignment",
-    "drop_unrelated_jobs",
-    "find_unmet_dependency",
-    "validate_assignment",
-]
 
 TASKS_PER_NODE_MAX: Final = 508  # tasks of a node: the usable addresses of its /23 subnet
 
@@ -322,3 +310,23 @@ def _is_condition_met(condition: DependencyCondition, state: TaskState) -> bool:
             return state.is_scaled_to_zero or (state.state is AttemptState.RUNNING and is_healthy)
         case DependencyCondition.COMPLETED:
             return state.state is AttemptState.COMPLETED
+
+
+def has_new_image_source(
+    before: AssignedTasks | None, after: AssignedTasks, task_id: TaskId
+) -> bool:
+    """Return whether a task has another login for its registry, or a pin that it lacked."""
+    if before is None or task_id not in before.tasks or task_id not in after.tasks:
+        return False
+    return _get_image_and_login_digest(before, task_id) != _get_image_and_login_digest(
+        after, task_id
+    )
+
+
+def _get_image_and_login_digest(assigned: AssignedTasks, task_id: TaskId) -> tuple[str, bytes]:
+    """Return the image of a task, and the digest of its login."""
+    task = assigned.tasks[task_id]
+    reference = assigned.get_spec_entry(task).template.container.image.reference
+    key = (ContentKind.REGISTRY_AUTH, registry_of(reference))
+    contents = assigned.get_project_parts(task.slot.project).contents
+    return reference, next((ref.digest for ref in contents if (ref.kind, ref.key) == key), b"")

@@ -7,7 +7,6 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.cluster.docker_sockets import reaches_docker
-from dray.images import registry_of
 from dray.model import (
     NO_EPOCH,
     ContainerSpec,
@@ -39,24 +38,26 @@ from dray.node.runtime.interface import (
     Refused,
     is_plain_anonymous_volume,
 )
-from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, swarm_service_id, swarm_service_name
-
-__all__ = [
-    "AttemptSpec",
-    "ContentFileRequest",
-    "build_container_request",
-    "build_device_requests",
-    "format_attempt_container_name",
-    "format_container_name",
-    "list_file_requests",
-    "list_namespace_providers",
-    "make_placeholder_attempt",
-    "registry_of",
-    "resolve_non_cluster_network",
-]
+from dray.templates.swarm import (
+    STANDALONE_SERVICES_PROJECT,
+    PlaceholderValues,
+    TemplateProblems,
+    expand_container,
+    expand_volume,
+    swarm_service_id,
+    swarm_service_name,
+)
 
 _SERVICE_MODE_PREFIX: Final = "service:"
 _CPU_QUOTA_US_MIN: Final = 1_000  # the kernel's
+
+# Swarm names processors as the kernel does, images name them as Go does.
+_UNAME_ARCHITECTURES: Final[Mapping[str, str]] = {
+    "amd64": "x86_64",
+    "arm64": "aarch64",
+    "arm": "armv7l",
+    "386": "i686",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -339,3 +340,58 @@ def list_file_requests(work: AttemptSpec) -> tuple[ContentFileRequest, ...] | Re
                 )
             requests.append(ContentFileRequest(ref, mount))
     return tuple(requests)
+
+
+def build_placeholder_values(work: AttemptSpec, platform: str) -> PlaceholderValues:
+    """Return the values of the placeholders for a task.
+
+    Args:
+        work: An attempt of it.
+        platform: That of the node, such as "linux/amd64".
+    """
+    slot, (os, _, architecture) = work.task.slot, platform.partition("/")
+    return PlaceholderValues(
+        slot.project,
+        slot.service,
+        work.spec_entry.labels,
+        slot=0 if work.spec_entry.is_global else slot.slot,
+        task_id=work.task.task_id,
+        node_id=work.node_id,
+        node_name=work.node_name,
+        os=os,
+        architecture=_UNAME_ARCHITECTURES.get(architecture, architecture),
+    )
+
+
+def expand_placeholders(work: AttemptSpec, values: PlaceholderValues) -> AttemptSpec | Refused:
+    """Return an attempt with the placeholders of its container and volumes filled in.
+
+    The leader lists a volume as creatable by the name that the file gives it when each task that
+    mounts it may make its own here, otherwise by the names of those that are pinned to this node.
+    """
+    template = work.spec_entry.template
+    if not template.container.placeholders:
+        return work
+    errors: TemplateProblems = {}
+    container = expand_container(template.container, values, errors)
+    mounted = {mount.source for mount in container.mounts}
+    volumes = tuple(
+        expand_volume(volume, values, errors) if volume.key in mounted else volume
+        for volume in work.project_parts.volumes
+    )
+    if errors:
+        path, error = next(iter(errors.items()))
+        return Refused(RefusalKind.INVALID, f"{'.'.join(map(str, path))}: {error}")
+    creatable = frozenset(work.project_parts.creatable_volumes)
+    creatable_here = {
+        filled.name
+        for volume, filled in zip(work.project_parts.volumes, volumes, strict=True)
+        if volume.name in creatable
+    }
+    parts = replace(
+        work.project_parts,
+        volumes=volumes,
+        creatable_volumes=tuple(sorted(creatable | creatable_here)),
+    )
+    entry = replace(work.spec_entry, template=replace(template, container=container))
+    return replace(work, spec_entry=entry, project_parts=parts)

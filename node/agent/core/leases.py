@@ -40,7 +40,6 @@ class LeaseTable:
     """The singleton leases of one node."""
 
     def __init__(self) -> None:
-        """Start without any."""
         self._claims: dict[TaskId, LeaseClaim] = {}
         self._sent_at_s_by_sequence: dict[int, float] = {}
         self._sequence = 0

@@ -141,9 +141,8 @@ def list_dns_clients(
         states: Its tasks.
     """
     clients: dict[str, DnsClient] = {}
-    by_revision: dict[
-        tuple[ServiceKey, ServiceRevision], DnsClient
-    ] = {}  # the same for all replicas
+    # The same for all replicas.
+    by_revision: dict[tuple[ServiceKey, ServiceRevision], DnsClient] = {}
     for state in states:
         task = assigned.tasks.get(state.task_id)
         if task is None or not state.address or state.has_attempt_ended:

@@ -55,7 +55,7 @@ from dray.node.agent.core.stop_gate import (
     decide_unhealthy_stop,
     parse_check_failure,
 )
-from dray.node.runtime.core.signals import KILLED_EXIT_CODE, SIGNAL_EXIT_CODE_BASE
+from dray.node.runtime.core.exits import KILLED_EXIT_CODE, SIGNAL_EXIT_CODE_BASE
 from dray.node.runtime.interface import RefusalKind, Refused
 from dray.utils.backoff import Backoff
 

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import base64
 import binascii
+import contextlib
 import dataclasses
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from dray.addresses import HostPort
 from dray.convert.codec import from_bytes, to_bytes
@@ -54,6 +55,7 @@ __all__ = [
 ]
 
 FORMAT_VERSION: Final = 1
+_Value = TypeVar("_Value")
 _OPTIONAL_NETWORK_FIELDS: Final = frozenset(
     {"public_keys", "is_relay", "hosts", "plain_zone", "shares_plain_zone"}
 )
@@ -91,8 +93,7 @@ def unpack_identity(data: bytes) -> Identity:
     Raises:
         FailedPrecondition: It is malformed, or of a newer version.
     """
-    fields = _load_versioned_json(data, "the node's identity")
-    try:
+    with _decode_versioned_json(data, "the node's identity") as fields:
         epoch = fields["epoch"]
         cluster_id = fields["cluster_id"]
         return Identity(
@@ -101,17 +102,15 @@ def unpack_identity(data: bytes) -> Identity:
             None if cluster_id is None else ClusterId(str(cluster_id)),
             None if epoch is None else Epoch(int(epoch[0]), int(epoch[1])),
         )
-    except _DECODE_ERRORS as error:
-        raise _make_corruption_error("the node's identity", error) from error
 
 
 def pack_config(config: NodeConfig) -> bytes:
     """Encode the node's configuration, which contains the keys of gossip."""
-    mesh_peers = [_to_base64(to_bytes(peer)) for peer in config.mesh_peers]
+    mesh_peers = [_pack_value(peer) for peer in config.mesh_peers]
     return _dump_versioned_json(
-        cluster=_to_base64(to_bytes(config.cluster)),
-        record=_to_base64(to_bytes(config.record)),
-        keyring=[_to_base64(to_bytes(key)) for key in config.keyring],
+        cluster=_pack_value(config.cluster),
+        record=_pack_value(config.record),
+        keyring=[_pack_value(key) for key in config.keyring],
         gossip_seeds=[[at.host, at.port] for at in config.gossip_seeds],
         schedulers=[[at.host, at.port] for at in config.schedulers],
         removed_nodes=list(config.removed_nodes),
@@ -125,22 +124,16 @@ def unpack_config(data: bytes) -> NodeConfig:
     Raises:
         FailedPrecondition: It is malformed, or of a newer version.
     """
-    what = "the node's configuration"
-    fields = _load_versioned_json(data, what)
-    try:
+    with _decode_versioned_json(data, "the node's configuration") as fields:
         return NodeConfig(
-            from_bytes(_from_base64(fields["cluster"]), ClusterRecord),
-            from_bytes(_from_base64(fields["record"]), NodeRecord),
-            tuple(from_bytes(_from_base64(key), GossipKey) for key in fields["keyring"]),
+            _unpack_value(fields["cluster"], ClusterRecord),
+            _unpack_value(fields["record"], NodeRecord),
+            tuple(_unpack_value(key, GossipKey) for key in fields["keyring"]),
             tuple(HostPort(str(host), int(port)) for host, port in fields["gossip_seeds"]),
             tuple(HostPort(str(host), int(port)) for host, port in fields["schedulers"]),
             tuple(NodeId(str(node_id)) for node_id in fields["removed_nodes"]),
-            tuple(
-                from_bytes(_from_base64(peer), MeshPeer) for peer in fields.get("mesh_peers", ())
-            ),
+            tuple(_unpack_value(peer, MeshPeer) for peer in fields.get("mesh_peers", ())),
         )
-    except _DECODE_ERRORS as error:
-        raise _make_corruption_error(what, error) from error
 
 
 def pack_network(config: NetworkConfig) -> bytes:
@@ -152,7 +145,7 @@ def pack_network(config: NetworkConfig) -> bytes:
             if not owner[name]:
                 del owner[name]
     if config.encryption is not None:
-        fields["encryption"] = _to_base64(to_bytes(config.encryption))
+        fields["encryption"] = _pack_value(config.encryption)
     return _dump_versioned_json(**fields)
 
 
@@ -162,28 +155,24 @@ def unpack_network(data: bytes) -> NetworkConfig:
     Raises:
         FailedPrecondition: It is malformed, or of a newer version.
     """
-    what = "the network's configuration"
-    fields = _load_versioned_json(data, what)
-    try:
+    with _decode_versioned_json(data, "the network's configuration") as fields:
         del fields["format"]
         for owner in (fields, *fields["peers"]):
             owner["public_keys"] = tuple(map(tuple, owner.get("public_keys", ())))
         if "encryption" in fields:
-            fields["encryption"] = from_bytes(_from_base64(fields["encryption"]), NetworkEncryption)
+            fields["encryption"] = _unpack_value(fields["encryption"], NetworkEncryption)
         for peer in fields["peers"]:
             peer["hosts"] = tuple(peer.get("hosts", ()))
         peers = tuple(NetworkPeer(**peer) for peer in fields.pop("peers"))
         closed_ports = tuple(int(port) for port in fields.pop("closed_ports", ()))
         return NetworkConfig(**fields, peers=peers, closed_ports=closed_ports)
-    except _DECODE_ERRORS as error:
-        raise _make_corruption_error(what, error) from error
 
 
 def pack_assignment(assigned: AssignedTasks) -> bytes:
     """Encode the assigned tasks."""
     return _dump_versioned_json(
-        assignment=_to_base64(to_bytes(assigned.assignment)),
-        projects=[_to_base64(to_bytes(parts)) for parts in assigned.projects.values()],
+        assignment=_pack_value(assigned.assignment),
+        projects=[_pack_value(parts) for parts in assigned.projects.values()],
     )
 
 
@@ -193,16 +182,12 @@ def unpack_assignment(data: bytes) -> AssignedTasks:
     Raises:
         FailedPrecondition: It is malformed, or of a newer version.
     """
-    what = "the node's assignment"
-    fields = _load_versioned_json(data, what)
-    try:
-        parts = [from_bytes(_from_base64(text), ProjectParts) for text in fields["projects"]]
+    with _decode_versioned_json(data, "the node's assignment") as fields:
+        parts = [_unpack_value(text, ProjectParts) for text in fields["projects"]]
         return AssignedTasks(
-            from_bytes(_from_base64(fields["assignment"]), Assignment),
+            _unpack_value(fields["assignment"], Assignment),
             {project_parts.project: project_parts for project_parts in parts},
         )
-    except _DECODE_ERRORS as error:
-        raise _make_corruption_error(what, error) from error
 
 
 def pack_task(state: TaskState) -> str:
@@ -228,16 +213,12 @@ def unpack_tasks(data: bytes) -> StoredTasks:
     Raises:
         FailedPrecondition: They are malformed, or of a newer version.
     """
-    what = "the node's tasks"
-    fields = _load_versioned_json(data, what)
-    try:
+    with _decode_versioned_json(data, "the node's tasks") as fields:
         return StoredTasks(
             tuple(_task_from_fields(task_fields) for task_fields in fields["states"]),
             tuple(TaskId(str(task_id)) for task_id in fields["orphans"]),
             str(fields["boot_id"]),
         )
-    except _DECODE_ERRORS as error:
-        raise _make_corruption_error(what, error) from error
 
 
 _JSON_NATIVE_FIELDS: Final = (
@@ -299,7 +280,9 @@ def _dump_versioned_json(**fields: Any) -> bytes:
     return json.dumps({"format": FORMAT_VERSION, **fields}, separators=_JSON_SEPARATORS).encode()
 
 
-def _load_versioned_json(data: bytes, what: str) -> dict[str, Any]:
+@contextlib.contextmanager
+def _decode_versioned_json(data: bytes, what: str) -> Iterator[dict[str, Any]]:
+    """Yield a file's fields; a failure to decode them in the block counts as corruption."""
     try:
         fields = json.loads(data)
     except ValueError as error:
@@ -309,7 +292,10 @@ def _load_versioned_json(data: bytes, what: str) -> dict[str, Any]:
             f"{what} on the disk does not have format {FORMAT_VERSION}",
             hint="run the version of dray that wrote it, or a later one",
         )
-    return fields
+    try:
+        yield fields
+    except _DECODE_ERRORS as error:
+        raise _make_corruption_error(what, error) from error
 
 
 def _make_corruption_error(what: str, error: Exception) -> FailedPrecondition:
@@ -319,9 +305,9 @@ def _make_corruption_error(what: str, error: Exception) -> FailedPrecondition:
     )
 
 
-def _to_base64(data: bytes) -> str:
-    return base64.b64encode(data).decode("ascii")
+def _pack_value(value: object) -> str:
+    return base64.b64encode(to_bytes(value)).decode("ascii")
 
 
-def _from_base64(text: Any) -> bytes:
-    return base64.b64decode(text, validate=True)
+def _unpack_value(text: Any, cls: type[_Value]) -> _Value:
+    return from_bytes(base64.b64decode(text, validate=True), cls)

@@ -72,7 +72,6 @@ class LogArchiver:
     """Archives the logs of a node's containers."""
 
     def __init__(self, archive: LogArchive, runtime: Runtime, clock: Clock, log: Logger) -> None:
-        """Store the dependencies."""
         self._archive = archive
         self._runtime = runtime
         self._clock = clock

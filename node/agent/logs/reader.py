@@ -22,8 +22,8 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.names import ClusterId, TaskId, job_of_run
 from dray.node.agent.logs.archive import LogArchive
 from dray.node.agent.logs.blocks import BLOCK_BYTES, BLOCK_LINES_MAX, join_lines
-from dray.node.agent.logs.reader_counts import LogReaderCounts
 from dray.node.agent.logs.sources import (
+    LogReaderCounts,
     LogSource,
     describe_gap,
     describe_losses,
@@ -404,9 +404,8 @@ class LogReader:
                     if not error.retryable:
                         await queue.put(LogNotice(source.task_id, message=str(error)))
                         return
-                    await self._clock.sleep(
-                        RETRY_INTERVAL_S
-                    )  # containers and logs outlive the engine
+                    # Containers and logs outlive the engine.
+                    await self._clock.sleep(RETRY_INTERVAL_S)
 
     async def _enqueue_unread_lines(
         self, source: LogSource, queue: asyncio.Queue[LogLine | LogNotice]

@@ -22,7 +22,7 @@ from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.model import ContentKind, ContentRef, ProjectParts
 from dray.names import TaskId
 from dray.node.agent.core.container_request import ContentFileRequest, registry_of
-from dray.node.runtime.core.logins import parse_credentials
+from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 from dray.node.system.files import make_directory
 from dray.templates.swarm import TemplateProblem, called_file_functions

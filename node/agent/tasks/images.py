@@ -7,6 +7,7 @@ import contextlib
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import Final, TypeAlias
 from weakref import WeakValueDictionary
 
@@ -23,6 +24,7 @@ from dray.model import ImageOptions, PullPolicy
 from dray.names import TaskId
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.tasks.contents import ContentFileStore
+from dray.node.runtime.core.images import is_foreign_platform, parse_emulated_architectures
 from dray.node.runtime.interface import (
     ContainerRequest,
     CreateResult,
@@ -37,8 +39,6 @@ from dray.node.runtime.interface import (
 from dray.node.runtime.project_images import ImageStore, ProjectImages
 from dray.node.system.signals import cancel_and_wait
 
-__all__ = ["PeerImageFetcher", "TaskImageProvider", "can_use_local_image"]
-
 PeerImageFetcher: TypeAlias = Callable[[TaskId, Sequence[str]], AsyncGenerator[bytes, None]]
 """Yields the archive of a task's image from another node, which may omit the layers with the given
 chain ids; raises `NotFound` if no node has it."""
@@ -52,6 +52,10 @@ _NO_PEER_COPY_REFUSALS: Final = (
     RefusalKind.WRONG_PLATFORM,
     RefusalKind.INVALID,
 )
+
+BINFMT_DIRECTORY: Final = Path("/proc/sys/fs/binfmt_misc")
+_BINFMT_FILE_BYTES_MAX: Final = 4_096
+_FOREIGN_IMAGES_MAX: Final = 1_024  # images
 
 
 def can_use_local_image(image: ImageOptions) -> bool:
@@ -274,3 +278,68 @@ def _add_image_name_to_refusal(image: ImageOptions, refused: Refused) -> Refused
     is_gone = refused.kind is RefusalKind.IMAGE_NOT_FOUND and "@" in image.reference
     hint = "; if its tag has moved, run `dray up --pull`" if is_gone else ""
     return replace(refused, message=abbreviate_digests(prefix + refused.message + hint))
+
+
+class PlatformChecker:
+    """Compares the platforms of images with the node's, and remembers the foreign ones."""
+
+    def __init__(self, runtime: Runtime, emulated: Callable[[], frozenset[str] | None]) -> None:
+        """Start without images.
+
+        Args:
+            runtime: The engine, asked once for the node's platform.
+            emulated: Returns the architectures that the kernel emulates, None if it does not say;
+                blocks.
+        """
+        self._runtime = runtime
+        self._read_emulated_architectures = emulated
+        self._node_platform = ""
+        self._foreign_platform_by_digest: dict[str, str] = {}
+
+    async def get_node_platform(self) -> str:
+        """Return the node's own platform, such as "linux/amd64"."""
+        if not self._node_platform:
+            engine = await self._runtime.info()
+            self._node_platform = f"{engine.os}/{engine.architecture}"
+        return self._node_platform
+
+    async def check_image_platform(self, image: ImageOptions, pulled: PullResult) -> Refused | None:
+        """Return why an image cannot run here; None if it can, or may.
+
+        An image of another platform is tried if the user asked for it with `platform:`, or if an
+        emulator may run it.
+        """
+        if not is_foreign_platform(pulled.platform, await self.get_node_platform()):
+            return None
+        self._foreign_platform_by_digest[pulled.image_digest] = pulled.platform
+        if len(self._foreign_platform_by_digest) > _FOREIGN_IMAGES_MAX:
+            del self._foreign_platform_by_digest[next(iter(self._foreign_platform_by_digest))]
+        emulated = await asyncio.to_thread(self._read_emulated_architectures)
+        architecture = pulled.platform.split("/")[1]
+        if image.platform or emulated is None or architecture in emulated:
+            return None
+        return Refused(
+            RefusalKind.WRONG_PLATFORM,
+            f"image {image.reference} is {pulled.platform}, node is {self._node_platform}: "
+            f"build it for {self._node_platform}, or restrict the service to nodes with its own "
+            "platform",
+        )
+
+    def describe_platform_mismatch(self, image_digest: str) -> str:
+        """Return a remark for a failed container of an image; empty if the platform fits."""
+        platform = self._foreign_platform_by_digest.get(image_digest, "")
+        return f"image is {platform}, node is {self._node_platform}" if platform else ""
+
+
+def read_emulated_architectures(directory: Path = BINFMT_DIRECTORY) -> frozenset[str] | None:
+    """Return the architectures that the kernel emulates; None: it does not say. Blocks."""
+    try:
+        if not (directory / "register").exists():
+            return None  # not mounted here; there may be emulators all the same
+        return parse_emulated_architectures(
+            path.read_text(encoding="ascii", errors="replace")[:_BINFMT_FILE_BYTES_MAX]
+            for path in directory.iterdir()
+            if path.name not in ("register", "status")
+        )
+    except OSError:
+        return None

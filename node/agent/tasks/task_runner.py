@@ -87,9 +87,8 @@ class TaskRunner:
 
     def wake(self) -> None:
         """Make the runner reread the task's state after an external change."""
-        if (
-            self._interrupt_scope is not None and not self._interrupt_scope.expired()
-        ):  # else it is about to reread it
+        # A runner that is not waiting is about to reread the state anyway.
+        if self._interrupt_scope is not None and not self._interrupt_scope.expired():
             self._interrupt_scope.reschedule(asyncio.get_running_loop().time())
 
     async def run(self) -> None:

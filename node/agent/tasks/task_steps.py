@@ -23,12 +23,13 @@ from dray.node.agent.core.anonymous_volumes import substitute_anonymous_volumes
 from dray.node.agent.core.container_request import (
     AttemptSpec,
     build_container_request,
+    build_placeholder_values,
+    expand_placeholders,
     format_container_name,
     list_file_requests,
     list_namespace_providers,
     resolve_non_cluster_network,
 )
-from dray.node.agent.core.placeholders import build_placeholder_values, expand_placeholders
 from dray.node.agent.core.stop_gate import Stop, StopCause, decide_stop
 from dray.node.agent.core.task import (
     ClockReading,
@@ -50,15 +51,17 @@ from dray.node.agent.core.task import (
 from dray.node.agent.tasks.anonymous_volumes import AnonymousVolumeManager
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.agent.tasks.docker_sockets import API_NOT_SERVED_WARNING, DockerSockets
-from dray.node.agent.tasks.hooks import run_hook
-from dray.node.agent.tasks.images import PeerImageFetcher, TaskImageProvider, can_use_local_image
-from dray.node.agent.tasks.platforms import PlatformChecker
-from dray.node.agent.tasks.stopping import stop_container
+from dray.node.agent.tasks.images import (
+    PeerImageFetcher,
+    PlatformChecker,
+    TaskImageProvider,
+    can_use_local_image,
+)
+from dray.node.agent.tasks.lifecycle import run_hook, stop_container
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
 from dray.node.core.running_requests import has_running_request
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
-from dray.node.runtime.core.output_tail import OUTPUT_BYTES_MAX, format_output_tail
-from dray.node.runtime.core.signals import KILLED_EXIT_CODE
+from dray.node.runtime.core.exits import KILLED_EXIT_CODE, OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.core.volumes import VolumePlan, build_volume_request, plan_volumes
 from dray.node.runtime.interface import (
     Container,
@@ -286,9 +289,8 @@ class TaskStepExecutor:
         if precreated is None:
             return None
         create_task = precreated.create_task
-        await asyncio.wait(
-            {create_task}
-        )  # it is not cancelled with this: it might take effect anyway
+        # It is not cancelled with this: it might take effect anyway.
+        await asyncio.wait({create_task})
         self._precreated_by_task.pop(work.task.task_id, None)
         if create_task.cancelled() or create_task.exception() is not None:
             return None  # the agent's loop has restarted since
@@ -504,9 +506,8 @@ class TaskStepExecutor:
         if isinstance(result, Refused) and result.kind is RefusalKind.ADDRESS_TAKEN:
             await self._stop_previous_container(work)
         if isinstance(result, Refused) and self._context.has_lease_expired(work.task.task_id):
-            result = Refused(
-                RefusalKind.OTHER, NO_LEASE_REASON, retryable=True
-            )  # ended while it started
+            # The lease ended while the container started.
+            result = Refused(RefusalKind.OTHER, NO_LEASE_REASON, retryable=True)
         if isinstance(result, Refused):
             remark = self._platform_checker.describe_platform_mismatch(state.image_digest)
             if remark and result.kind is RefusalKind.COMMAND_NOT_EXECUTABLE:
@@ -552,9 +553,8 @@ class TaskStepExecutor:
 
         If another attempt follows, it does not wait for the reason: see `add_exit_cause`.
         """
-        await self.remove_precreated_container(
-            work
-        )  # the container had exited, and a user ran `docker restart`
+        # The container had exited, and a user ran `docker restart`.
+        await self.remove_precreated_container(work)
         await self._connect_ipv6(work, state)  # also if the daemon died while it started
         container_id = state.container_id
         with contextlib.suppress(DrayError):  # repeated before the container is removed

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 from dray.errors import InvalidRequest
 from dray.model import MountKind
 from dray.node.agent.core.container_request import AttemptSpec
-from dray.node.runtime.core.signals import signal_number
+from dray.node.runtime.core.exits import signal_number
 
 __all__ = ["LEASE_POLL_INTERVAL_S", "NullFence", "VolumeFence", "WriteLeaseGate"]
 

@@ -18,9 +18,8 @@ __all__ = [
 ]
 
 _RENEW_AT_REMAINING_FRACTION: Final = 1 / 3  # share of the validity period that is left
-_JITTER_FRACTION: Final = (
-    1 / 30
-)  # share of the validity period: nodes that joined together spread out
+# Share of the validity period: nodes that joined together spread out.
+_JITTER_FRACTION: Final = 1 / 30
 _ROTATION_JITTER_S: Final = 240.0
 _WARN_AT_REMAINING_FRACTION: Final = 1 / 12
 _WARN_BEFORE_EXPIRY_S: Final = 7 * 86_400.0

@@ -33,9 +33,8 @@ Labels = tuple[str, ...]
 
 ZONE_NAME: Final = "dray.internal"
 ZONE_LABELS: Final[Labels] = ("dray", "internal")
-NODE_LABEL: Final = (
-    "node"  # names of nodes are below it; a project of this name loses its short names
-)
+# Names of nodes are below it; a project of this name loses its short names.
+NODE_LABEL: Final = "node"
 TASKS_LABEL: Final = "tasks"  # before a service's name: all its replicas, also where it has a VIP
 _IPV4_REVERSE_LABEL_COUNT: Final = 4
 _IPV6_REVERSE_LABEL_COUNT: Final = 32

@@ -62,9 +62,8 @@ TTL_MAX_S: Final = 300  # caps the upstream's TTL
 TTL_MIN_S: Final = 1
 NEGATIVE_TTL_MAX_S: Final = 30
 FAILURE_TTL_S: Final = 1  # how long a failure is cached
-SERVE_STALE_MAX_AGE_S: Final = (
-    3_600  # how long an expired response is served while all upstreams fail (RFC 8767)
-)
+# How long an expired response is served while all upstreams fail (RFC 8767).
+SERVE_STALE_MAX_AGE_S: Final = 3_600
 CACHE_ENTRIES_MAX: Final = 8_192  # answers
 CACHE_BYTES_MAX: Final = 16 * 2**20
 

@@ -68,9 +68,8 @@ _CD_FLAG: Final = 0x0010
 _DNSSEC_OK_FLAG: Final = 0x8000
 _POINTER_TO_QUESTION_NAME: Final = b"\xc0\x0c"  # compressed: the name right after the header
 _COMPRESSION_POINTER_FLAG: Final = 0xC0
-_ADDITIONAL_RECORDS_MAX: Final = (
-    8  # records after the question of a query: an OPT, perhaps a signature
-)
+# Records after the question of a query: an OPT, perhaps a signature.
+_ADDITIONAL_RECORDS_MAX: Final = 8
 
 
 class RType(enum.IntEnum):

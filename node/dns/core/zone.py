@@ -74,9 +74,8 @@ __all__ = [
 ]
 
 CLIENT_IDENTITIES_MAX: Final = 1_024  # interned client identities; more than a node has services
-OTHER_NETWORK_REASON: Final = (
-    "another network"  # the reason of `select_endpoints` for what the asker cannot see
-)
+# The reason of `select_endpoints` for what the asker cannot see.
+OTHER_NETWORK_REASON: Final = "another network"
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
+import socket
+from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from dray.convert import CHUNK_BYTES_MAX, from_proto
-from dray.errors import NotFound, PeerMisbehaved, Unavailable
+from dray.errors import FailedPrecondition, NotFound, PeerMisbehaved, Unavailable
 from dray.node.agent.logs.reader import LogReader
 from dray.node.daemon.node import Feature, Node
-from dray.node.features.containers.port_forward import connect_to_container_port
-from dray.node.runtime.interface import ExecRequest, ExecSession, LogStream
+from dray.node.runtime.interface import Container, ExecRequest, ExecSession, LogStream
+from dray.node.runtime.processes import create_socket_in_netns
 from dray.node.session.relays import Relay
 from dray.views import (
     ExecInput,
@@ -27,6 +30,9 @@ from dray.views import (
 CONTROL_CHAR_BY_SIGNAL: Final = {"SIGINT": b"\x03", "SIGQUIT": b"\x1c", "SIGTSTP": b"\x1a"}
 LINE_OVERHEAD_BYTES: Final = 100  # size of a line's message without the line
 QUEUE_LINES_MAX: Final = 256  # lines that wait to be sent
+
+CONNECT_TIMEOUT_S: Final = 5.0
+_LOOPBACK_ADDRESSES: Final = ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1"))
 
 
 def declare_containers() -> Feature:
@@ -161,3 +167,53 @@ async def _serve_port_forward(node: Node, relay: Relay, port_target: PortTarget)
     async with connect_to_container_port(container, port_target.port) as (reader, writer):
         await relay.send_bytes(b"")
         await relay.forward_socket(reader, writer)
+
+
+# ---- port forward --------------------------------------------------------------------------------
+# Connects to a container's TCP port from inside its network namespace, for port forwarding. This
+# also reaches a program that listens only on 127.0.0.1. Network isolation does not apply, because a
+# user who may forward a port may also run commands in the container.
+
+
+@contextlib.asynccontextmanager
+async def connect_to_container_port(
+    container: Container, port: int
+) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """Connect to a port of a running container, and close the connection at the end.
+
+    Raises:
+        FailedPrecondition: Nothing listens there.
+    """
+    reader, writer = await asyncio.open_connection(sock=await _connect_socket(container, port))
+    try:
+        yield reader, writer
+    finally:
+        writer.close()
+        with contextlib.suppress(OSError):
+            await writer.wait_closed()
+
+
+async def _connect_socket(container: Container, port: int) -> socket.socket:
+    candidates = list(_LOOPBACK_ADDRESSES)
+    if container.ipv4_address:
+        candidates.append((socket.AF_INET, container.ipv4_address))
+    problem = "cannot enter its network namespace"
+    for family, address in candidates:
+        sock = await create_socket_in_netns(container, family)
+        if sock is None:
+            if address != container.ipv4_address:
+                continue
+            sock = socket.socket(family, socket.SOCK_STREAM)  # reachable from the node as well
+        sock.setblocking(False)
+        try:
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                await asyncio.get_running_loop().sock_connect(sock, (address, port))
+        except (OSError, TimeoutError) as error:
+            sock.close()
+            problem = os.strerror(error.errno) if error.errno else "the connection timed out"
+        else:
+            return sock
+    raise FailedPrecondition(
+        f"cannot connect to port {port} of the container: {problem}",
+        hint="check which port its program listens on",
+    )

@@ -32,9 +32,8 @@ __all__ = [
 ]
 
 RETRY_INTERVAL_S: Final = 1.0
-CLONE_POLL_INTERVAL_S: Final = (
-    10.0  # an idle copy keeps asking, so that the cluster keeps reporting it
-)
+# An idle copy keeps asking, so that the cluster keeps reporting it.
+CLONE_POLL_INTERVAL_S: Final = 10.0
 ORIGINAL_RECONNECT_WAIT_S: Final = 20.0  # an original that runs has reached a new leader by then
 CONNECT_TIMEOUT_S: Final = 1.0
 CLONE_HINT: Final = (

@@ -23,7 +23,7 @@ from dray.model import NetworkMode
 from dray.names import TaskId
 from dray.node.agent.agent import Agent
 from dray.node.runtime.interface import Runtime
-from dray.node.runtime.namespace_sockets import create_socket_in_netns
+from dray.node.runtime.processes import create_socket_in_netns
 from dray.node.system.signals import cancel_and_wait
 from dray.utils.http_client import Transport
 from dray.utils.http_server import Request, Response, serve_request

@@ -34,6 +34,7 @@ from dray.node.features.monitoring.core import containers
 __all__ = ["NodeMetrics"]
 
 
+@dataclasses.dataclass(frozen=True, kw_only=True, eq=False)
 class NodeMetrics(Collector):
     """The node's metrics.
 
@@ -41,52 +42,36 @@ class NodeMetrics(Collector):
     in one step.
     """
 
-    def __init__(
-        self,
-        *,
-        states: Callable[[], Iterable[TaskState]],
-        faults: Callable[[], Iterable[Fault]],
-        usage: Callable[[], NodeUsage],
-        is_connected: Callable[[], bool],
-        loops: Callable[[], Iterable[LoopStatus]],
-        counted: Callable[[], dict[str, int]],
-        members: Callable[[], Mapping[MemberState, int]],
-        lateness_s: Callable[[], float],
-        names: Callable[[], ServerCounts],
-        requests: Callable[[], Iterable[RouteRequests]],
-        samples: Callable[[], Iterable[Sample]] = tuple,
-    ) -> None:
-        """Set the functions that return the current values."""
-        self._get_task_states = states
-        self._get_faults = faults
-        self._get_node_usage = usage
-        self._is_connected = is_connected
-        self._get_loop_statuses = loops
-        self._get_gossip_counters = counted
-        self._get_member_counts = members
-        self._get_gossip_lag_s = lateness_s
-        self._get_dns_counts = names
-        self._get_request_counts = requests
-        self._read_samples = samples
+    states: Callable[[], Iterable[TaskState]]
+    faults: Callable[[], Iterable[Fault]]
+    usage: Callable[[], NodeUsage]
+    is_connected: Callable[[], bool]
+    loops: Callable[[], Iterable[LoopStatus]]
+    counted: Callable[[], dict[str, int]]
+    members: Callable[[], Mapping[MemberState, int]]
+    lateness_s: Callable[[], float]
+    names: Callable[[], ServerCounts]
+    requests: Callable[[], Iterable[RouteRequests]]
+    samples: Callable[[], Iterable[Sample]] = tuple
 
     def collect(self) -> Iterator[Metric]:
         """Yield all metrics."""
-        states = tuple(self._get_task_states())
+        states = tuple(self.states())
         yield from _task_metrics(states)
         connected = GaugeMetricFamily(
             "dray_node_leader_connected", "Whether the stream to the leader is up."
         )
-        connected.add_metric([], float(self._is_connected()))
+        connected.add_metric([], float(self.is_connected()))
         yield connected
         faults = GaugeMetricFamily("dray_node_fault", "Active faults of the node.", labels=["kind"])
-        for fault in self._get_faults():
+        for fault in self.faults():
             faults.add_metric([fault.kind.name.lower()], 1.0)
         yield faults
-        yield from _usage_metrics(self._get_node_usage())
+        yield from _usage_metrics(self.usage())
         restarts = CounterMetricFamily(
             "dray_node_loop_restarts", "Restarts of a daemon loop after a failure.", labels=["loop"]
         )
-        for loop in self._get_loop_statuses():
+        for loop in self.loops():
             restarts.add_metric([loop.name], float(loop.restart_count))
         yield restarts
         yield from self._gossip_metrics()
@@ -95,11 +80,11 @@ class NodeMetrics(Collector):
             "DNS server counters since its process started.",
             labels=["what"],
         )
-        for what, count in dataclasses.asdict(self._get_dns_counts()).items():
+        for what, count in dataclasses.asdict(self.names()).items():
             dns_queries.add_metric([what], float(count))
         yield dns_queries
-        yield from _ingress_metrics(self._get_request_counts())
-        yield from build_families(containers.METRICS, self._read_samples())
+        yield from _ingress_metrics(self.requests())
+        yield from build_families(containers.METRICS, self.samples())
 
     def _gossip_metrics(self) -> Iterator[Metric]:
         counted = CounterMetricFamily(
@@ -107,13 +92,13 @@ class NodeMetrics(Collector):
             "Gossip counters: probes, suspicions, refutations, false alarms …",
             labels=["what"],
         )
-        for what, count in sorted(self._get_gossip_counters().items()):
+        for what, count in sorted(self.counted().items()):
             counted.add_metric([what], float(count))
         yield counted
         members = GaugeMetricFamily(
             "dray_node_gossip_members", "Members by state.", labels=["state"]
         )
-        counts = self._get_member_counts()
+        counts = self.members()
         for state in MemberState:
             members.add_metric([state.name.lower()], float(counts.get(state, 0)))
         yield members
@@ -121,7 +106,7 @@ class NodeMetrics(Collector):
             "dray_node_gossip_lateness_seconds",
             "Maximum lag of the gossip event loop in the last minute.",
         )
-        late.add_metric([], self._get_gossip_lag_s())
+        late.add_metric([], self.lateness_s())
         yield late
 
 

@@ -31,7 +31,7 @@ from dray.node.agent.core.peers import (
 )
 from dray.node.agent.core.published_endpoints import list_dns_clients
 from dray.node.daemon.node import Feature, Node
-from dray.node.gossip.core.facts.zones import ZONE_FACT_NAME
+from dray.node.gossip.core.facts.packing import ZONE_FACT_NAME
 from dray.node.interfaces import NetworkConfig, PublicKeys, ViewSource
 from dray.node.session.relays import Relay
 from dray.node.session.reports import SendToLeader

@@ -55,7 +55,7 @@ class SwimParameters:
     A member that dies is probed after 0.6 · `probe_period_s` on average, suspected 0.4 to 0.9 s
     later, and declared dead `suspicion_s` + 0.4 s after that: about 2.7 s at any cluster size.
     Where ICMP passes, a failed host is probed after 0.25 s (`members.echo_monitor`).
-    These times are for a LAN; timeouts grow with the measured round trip (`members.contacts`).
+    These times are for a LAN; timeouts grow with the measured round trip (`observations`).
 
     Attributes:
         probe_period_s: One member is probed per period. Longer: slower detection, less traffic.

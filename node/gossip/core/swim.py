@@ -20,9 +20,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId
-from dray.node.gossip.core.broadcast_queue import QUEUED_ITEMS_MAX
 from dray.node.gossip.core.config import NodeIdentity, SwimParameters
-from dray.node.gossip.core.facts.fragments import PARTIAL_FACTS_MAX, FactReassembler, fragment_fact
 from dray.node.gossip.core.facts.local_facts import LocalFactPublisher
 from dray.node.gossip.core.facts.store import FactStore, FactStoreView, MergeResult
 from dray.node.gossip.core.interface import (
@@ -47,11 +45,14 @@ from dray.node.gossip.core.interface import (
     ViewChanged,
     WallClockRead,
 )
-from dray.node.gossip.core.members.contacts import ContactTracker
-from dray.node.gossip.core.members.evidence import ProbeResultLog
-from dray.node.gossip.core.members.local_health import PAUSE_THRESHOLD_S, LocalHealth
+from dray.node.gossip.core.members.observations import (
+    PAUSE_THRESHOLD_S,
+    ContactTracker,
+    LocalHealth,
+    ProbeResultLog,
+)
 from dray.node.gossip.core.members.roster import KNOWN_MEMBERS_MAX, MemberList
-from dray.node.gossip.core.protocol.outbox import Outbox, gossip_address_of
+from dray.node.gossip.core.protocol.outbox import QUEUED_ITEMS_MAX, Outbox, gossip_address_of
 from dray.node.gossip.core.protocol.probing import (
     CONCURRENT_PROBES_MAX,
     NACK_TIMER,
@@ -67,7 +68,13 @@ from dray.node.gossip.core.protocol.suspicion import (
     VERIFY_TIMER,
     SuspicionTracker,
 )
-from dray.node.gossip.core.protocol.sync import PULL_TIMER, AntiEntropy
+from dray.node.gossip.core.protocol.sync import (
+    PARTIAL_FACTS_MAX,
+    PULL_TIMER,
+    AntiEntropy,
+    FactReassembler,
+    fragment_fact,
+)
 from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.datagrams import (
     decode_datagram,
@@ -113,9 +120,8 @@ BROADCAST_FRAGMENTS_MAX: Final = 4  # of a piggybacked fact: about 100 endpoints
 LEAVE_FANOUT: Final = 8  # notified immediately when this node leaves
 CONTACT_TIME_REFRESH_INTERVAL_S: Final = 1.0  # the view's times of contact are at most this old
 REMOVALS_PER_COMMAND_MAX: Final = 256  # members that one command removes
-ONE_WAY_LINK_MISSED_PROBES_MIN: Final = (
-    5  # unanswered in a row by a member that is heard: the link works in one direction
-)
+# Unanswered in a row by a member that is heard: the link works in one direction.
+ONE_WAY_LINK_MISSED_PROBES_MIN: Final = 5
 UDP_BLOCKED_PROBES_MIN: Final = 3  # answered on streams only, in a row
 CLONE_FAULT_TTL_S: Final = 60.0  # for so long another daemon with this id is a fault
 LAG_FAULT_THRESHOLD_S: Final = 0.5  # a loop that runs this late is a fault

@@ -3,7 +3,7 @@
 It reads the UDP socket until it is empty whenever it becomes readable, at a third of the cost of a
 datagram transport; encrypts and decrypts everything (`sealing`); makes and answers the connections
 that the core asks for; measures how late its own loop runs; and watches the next member's host
-(`echoes`). The core is only called from this loop.
+(`sockets`). The core is only called from this loop.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMoni
 from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.encryption import SALT_BYTES, DecryptedMessage, GossipCipher
 from dray.node.gossip.io import sockets
-from dray.node.gossip.io.echoes import EchoSocket
+from dray.node.gossip.io.sockets import EchoSocket
 from dray.node.system.signals import cancel_and_wait
 
 __all__ = ["GossipIoDriver", "TrafficCounters"]
@@ -50,14 +50,12 @@ __all__ = ["GossipIoDriver", "TrafficCounters"]
 DATAGRAMS_PER_READ_MAX: Final = 64  # datagrams read before the loop does other work
 ACCEPT_BATCH_MAX: Final = 16  # likewise, connections: a starved daemon has its datagrams, too
 RECEIVED_BYTES_MAX: Final = 65_536
-OUTBOUND_CONNECTIONS_MAX: Final = (
-    64  # of its own at a time; beyond it a connect counts as unanswered
-)
+# Beyond this many at a time, a connect counts as unanswered.
+OUTBOUND_CONNECTIONS_MAX: Final = 64
 INBOUND_CONNECTIONS_MAX: Final = 64  # of peers at a time; further ones are closed at once
 ACCEPT_RETRY_DELAY_S: Final = 1.0  # after the kernel has refused to hand over a connection
-PEER_KEY_CACHE_SIZE: Final = (
-    4_096  # whose keys are remembered; beyond it the longest silent one is forgotten
-)
+# Peers whose keys are remembered; beyond it the longest silent one is forgotten.
+PEER_KEY_CACHE_SIZE: Final = 4_096
 REQUEST_TIMEOUT_S: Final = 5.0  # a peer's request and its answer take at most this long
 TICK_INTERVAL_S: Final = ECHO_INTERVAL_S
 TICKS_PER_WALL_CLOCK_READ: Final = 600  # between reads of the wall clock, which may be stepped

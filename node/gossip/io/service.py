@@ -10,6 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import json
+import os
 import random
 import sys
 import time
@@ -20,10 +22,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar
 
-from dray.addresses import HostPort
+from dray.addresses import HostPort, is_ip
 from dray.clock import SystemClock
 from dray.daemon.log import Logger
-from dray.errors import DrayError, InternalError
+from dray.errors import DrayError, InternalError, Unavailable
 from dray.model import (
     FactView,
     FaultKind,
@@ -33,7 +35,7 @@ from dray.model import (
     ServiceKey,
     WitnessEvidence,
 )
-from dray.names import NodeId
+from dray.names import ClusterId, NodeId
 from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.facts.carryover import RestartFactRetainer
 from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
@@ -57,16 +59,12 @@ from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.encryption import GossipCipher
 from dray.node.gossip.io import sockets
 from dray.node.gossip.io.driver import GossipIoDriver, TrafficCounters
-from dray.node.gossip.io.peer_addresses import read_addresses, write_addresses
 from dray.utils.polling import poll
-
-__all__ = ["GossipConfig", "GossipService"]
 
 SNAPSHOT_INTERVAL_S: Final = 1.0  # ages in views and evidence are at most this old
 LAG_SAMPLES_MAX: Final = 60  # refreshes whose greatest lateness is remembered: a minute
-ADDRESS_SAVE_INTERVAL_S: Final = (
-    10.0  # addresses of the others are written this often, when they changed
-)
+# Addresses of the others are written this often, when they changed.
+ADDRESS_SAVE_INTERVAL_S: Final = 10.0
 BROADCAST_TIMEOUT_S: Final = 1.0  # the longest that `wait_until_propagated` and `leave` wait
 POLL_INTERVAL_S: Final = 0.05
 REPLAYED_COMMANDS_MAX: Final = 4_096  # given before gossip runs
@@ -76,6 +74,9 @@ GIL_SWITCH_INTERVAL_S: Final = 0.001
 VIEW_SEQUENCE_GAP_PER_RUN: Final = 1_000_000  # from one core's views to those of the next
 
 T = TypeVar("T")
+
+SAVED_ADDRESSES_MAX: Final = 256  # of those present; any one of them suffices
+FILE_BYTES_MAX: Final = 65_536
 
 
 @dataclass(frozen=True, slots=True)
@@ -323,9 +324,8 @@ class GossipService:
             bound.close()
             raise
         self.traffic = self._driver.traffic
-        self._gossip_loop = (
-            loop  # from now on commands are passed on; earlier ones are repeated here
-        )
+        # From now on commands are passed on; earlier ones are repeated here.
+        self._gossip_loop = loop
         self._driver.handle(RemoveMembers(self._removed_node_ids))
         for name, value in self._published_facts.copy().items():
             self._driver.handle(PublishFact(name, value))
@@ -466,3 +466,41 @@ class GossipService:
             return query(core)
 
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(ask(), loop))
+
+
+# ---- peer addresses ------------------------------------------------------------------------------
+# Saves gossip peers' addresses to a file, for use as seeds after a restart. It is a hint, not
+# state: a file that is missing, damaged or of another cluster counts as empty.
+
+
+def read_addresses(path: Path, cluster_id: ClusterId) -> tuple[GossipAddress, ...]:
+    """Return the addresses that a file holds; none when it is not of this cluster, or unusable."""
+    try:
+        with path.open("rb") as stream:
+            saved = json.loads(stream.read(FILE_BYTES_MAX + 1))
+        if saved["cluster_id"] != cluster_id:
+            return ()
+        pairs = [(host, port) for host, port in saved["members"]]
+    except (OSError, ValueError, KeyError, TypeError):
+        return ()
+    return tuple(
+        GossipAddress(host, port)
+        for host, port in pairs[:SAVED_ADDRESSES_MAX]
+        if isinstance(host, str) and is_ip(host) and type(port) is int and 0 < port < 65_536
+    )
+
+
+def write_addresses(path: Path, cluster_id: ClusterId, addresses: Iterable[GossipAddress]) -> None:
+    """Replace the file in one step. It is not forced to the disk: losing it costs a slower start.
+
+    Raises:
+        Unavailable: It cannot be written. The earlier one stays.
+    """
+    members = [[address.host, address.port] for address in list(addresses)[:SAVED_ADDRESSES_MAX]]
+    text = json.dumps({"cluster_id": cluster_id, "members": members})
+    temporary = path.with_name(path.name + ".new")
+    try:
+        temporary.write_text(text)
+        os.replace(temporary, path)
+    except OSError as error:
+        raise Unavailable(f"cannot write {path}: {error.strerror}") from error

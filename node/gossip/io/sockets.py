@@ -1,4 +1,4 @@
-"""Opens gossip's UDP and TCP sockets, sends TCP probes and raises the thread's priority."""
+"""Opens gossip's UDP, TCP and ICMP sockets, sends probes, and raises its thread's priority."""
 
 from __future__ import annotations
 
@@ -14,19 +14,9 @@ from typing import Final
 from dray.cluster.mesh import is_mesh_address
 from dray.errors import InvalidRequest, Unavailable
 from dray.model import ReachKind
+from dray.node.core.icmp import build_echo_request, parse_echo_reply
 from dray.node.gossip.core.interface import STREAM_MESSAGE_BYTES_MAX, GossipAddress
 from dray.node.gossip.core.wire.encryption import ENCRYPTION_OVERHEAD_BYTES
-
-__all__ = [
-    "TCP_BACKLOG",
-    "bind_udp",
-    "is_loopback",
-    "listen_tcp",
-    "raise_thread_priority",
-    "read_message",
-    "send_tcp_request",
-    "write_message",
-]
 
 # Connections that the kernel accepts while the daemon is stalled: one a second from each witness,
 # for eight minutes. Linux caps it at net.core.somaxconn, 4,096 by default.
@@ -35,6 +25,13 @@ THREAD_NICENESS: Final = -10
 READ_CHUNK_BYTES: Final = 65_536
 RECEIVE_BUFFER_BYTES: Final = 4_194_304
 _LENGTH_PREFIX: Final = struct.Struct(">I")
+
+# Read at a time; other programs' pings of the same host are among them.
+REPLIES_PER_READ_MAX: Final = 16
+_SOL_RAW: Final = 255  # linux/icmp.h: the set bits of a filter are the types that are dropped
+_ICMP_FILTER: Final = 1
+_ECHO_REPLY_ONLY_FILTER: Final = struct.pack("=I", 0xFFFF_FFFE)
+_PACKET_BYTES_MAX: Final = 68  # the longest IP header, and that of ICMP
 
 
 def is_loopback(host: str) -> bool:
@@ -169,3 +166,51 @@ def raise_thread_priority(*, is_alone: bool) -> str:
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), THREAD_NICENESS)
         return f"nice {THREAD_NICENESS}"
     return "usual"
+
+
+class EchoSocket:
+    """A raw ICMP socket. If none can be opened (not root, IPv6), no reply is ever reported."""
+
+    def __init__(self, own_host: str) -> None:
+        """Send from the address at which this node gossips."""
+        self._identifier = int.from_bytes(os.urandom(2))
+        self._echo_request = build_echo_request(self._identifier, 0)  # a late reply counts as well
+        self._connected_host = ""
+        self._socket = _open_socket(own_host)
+
+    def send_echo_request(self, host: str) -> None:
+        """Send a request."""
+        if self._socket is None:
+            return
+        with contextlib.suppress(OSError):  # no carrier or no route is silence as well
+            if host != self._connected_host:
+                self._socket.connect((host, 0))  # the kernel leaves out other hosts' packets
+                self._connected_host = host
+            self._socket.send(self._echo_request)
+
+    def has_new_reply(self, host: str) -> bool:
+        """Return whether a reply of this host has come since the last call."""
+        if self._socket is None:
+            return False
+        has_reply = False
+        with contextlib.suppress(OSError):  # empty, or an ICMP error about an earlier request
+            for _ in range(REPLIES_PER_READ_MAX):
+                source, _ = parse_echo_reply(self._socket.recv(_PACKET_BYTES_MAX), self._identifier)
+                has_reply |= source == host
+        return has_reply
+
+    def close(self) -> None:
+        """Close the socket."""
+        if self._socket is not None:
+            self._socket.close()
+
+
+def _open_socket(own_host: str) -> socket.socket | None:
+    with contextlib.suppress(OSError), contextlib.ExitStack() as cleanup:
+        kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
+        raw_socket = cleanup.enter_context(socket.socket(socket.AF_INET, kind, socket.IPPROTO_ICMP))
+        raw_socket.setsockopt(_SOL_RAW, _ICMP_FILTER, _ECHO_REPLY_ONLY_FILTER)
+        raw_socket.bind((own_host, 0))
+        cleanup.pop_all()
+        return raw_socket
+    return None

@@ -17,7 +17,6 @@ class BusyPortTracker(Generic[_Port]):
     """The ports that were refused because they are in use. Times are monotonic."""
 
     def __init__(self) -> None:
-        """Start with none."""
         self._first_and_last_refusal_s: dict[_Port, tuple[float, float]] = {}
 
     @property

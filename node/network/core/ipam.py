@@ -9,7 +9,9 @@ released address is quarantined for `QUARANTINE_S`, because clients may have cac
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import hashlib
 import ipaddress
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -19,19 +21,6 @@ from typing import Final, TypeAlias
 from dray.errors import InvalidRequest
 from dray.names import TaskId
 
-__all__ = [
-    "QUARANTINE_MIN_S",
-    "QUARANTINE_S",
-    "AddressAllocation",
-    "AddressPool",
-    "NoFreeAddress",
-    "adopt_container_address",
-    "allocate_address",
-    "empty_pool",
-    "gateway_address_of",
-    "quarantine_task_address",
-]
-
 QUARANTINE_S: Final = 120.0  # for which resolvers and connection pools may cache an address
 QUARANTINE_MIN_S: Final = 5.0  # gossip and dray's DNS forget it within two seconds
 PREFIX_LENGTH_MIN: Final = 16  # of a node's subnet; 65,533 addresses
@@ -39,6 +28,8 @@ PREFIX_LENGTH_MAX: Final = 29  # five addresses
 SEARCHED_ADDRESSES_MAX: Final = 2**16  # addresses; the rest of a larger IPv6 subnet is not used
 
 _IpNetwork: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
+
+PROXY_TARGET_RANGE: Final = "127.254.0.0/16"
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,3 +222,25 @@ def _parse_subnet(subnet: str) -> _IpNetwork:
         return ipaddress.ip_network(subnet)
     except ValueError as error:
         raise InvalidRequest(f"{subnet!r} is not a subnet: {error}") from error
+
+
+# ---- port proxy ----------------------------------------------------------------------------------
+# Chooses the loopback addresses through which IPv6 clients reach published ports. The kernel cannot
+# translate IPv6 to IPv4, so a proxy accepts these clients. It connects to the same port on a
+# loopback address, and the IPv4 table balances that connection like any other. The table rejects
+# what it has not translated, so no other program of the host gets such a client.
+
+
+def normalize_host_ip(host_ip: str) -> str:
+    """Return the canonical form of an address; other text is returned as it is."""
+    with contextlib.suppress(ValueError):
+        return str(ipaddress.ip_address(host_ip))
+    return host_ip
+
+
+def derive_proxy_target(host_ip: str) -> str:
+    """Return the address that stands for an IPv6 `host_ip`, or for an empty one."""
+    if not host_ip:
+        return "127.254.0.1"
+    high, low = hashlib.sha256(normalize_host_ip(host_ip).encode()).digest()[:2]
+    return f"127.254.{1 + high % 255}.{low}"

@@ -74,9 +74,8 @@ REQUIRED_SYSCTLS: Final = {
     f"net.ipv4.conf.{TUNNEL_NAME}.route_localnet": "1",
 }
 _NO_PATH_MTUS: Final[Mapping[str, int]] = MappingProxyType({})
-_BRIDGE_NETFILTER_SYSCTL: Final = (
-    "net.bridge.bridge-nf-call-iptables"  # exists once br_netfilter is loaded
-)
+# Exists once br_netfilter is loaded.
+_BRIDGE_NETFILTER_SYSCTL: Final = "net.bridge.bridge-nf-call-iptables"
 
 
 @dataclass(frozen=True, slots=True)

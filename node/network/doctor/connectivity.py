@@ -1,4 +1,4 @@
-"""Tests overlay connectivity and path MTU to other nodes, for `dray node doctor`.
+"""Tests WireGuard, overlay connectivity and path MTU to other nodes, for `dray node doctor`.
 
 Full-size pings go from this node to every other node and to some of its containers. They are
 repeated from a container-like network namespace (`container_probe.py`), which also sends a DNS
@@ -13,24 +13,33 @@ from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final
 
+from dray.errors import DrayError
 from dray.machine.admin_firewall import list_active_firewalls
 from dray.machine.core.firewall_rules import find_default_drop_chains, open_ports_command
 from dray.machine.tools import run_tool
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.ipam import gateway_address_of
-from dray.node.network.core.mesh.layout import limit_mtu
+from dray.node.network.core.mesh.layout import derive_relayed_address, limit_mtu, list_usable_relays
+from dray.node.network.core.mesh.routing import PROBE_TABLE_NAME
+from dray.node.network.core.mesh.selector import list_probed_peers
+from dray.node.network.core.observed import read_underlay_mtu
 from dray.node.network.core.plan import build_address_layout, count_wireguard_bytes
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
-from dray.node.network.core.wireguard import list_tunnel_ports
+from dray.node.network.core.wireguard import (
+    GUARD_TABLE_NAME,
+    list_key_numbers,
+    list_tunnel_ports,
+    plan_wireguard,
+)
 from dray.node.network.doctor.container_probe import ContainerProbeResult, probe_as_container
-from dray.node.network.doctor.encryption import describe_paths
-from dray.node.network.linux.firewalld import is_bridge_without_zone
+from dray.node.network.linux import wireguard
+from dray.node.network.linux.kernel import is_bridge_without_zone
 from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
 from dray.node.network.peer_paths import describe_low_path_mtu, describe_remedy, probe_peer_mtus
 
-__all__ = ["ConnectivityReport", "connectivity_problems", "probe_connectivity"]
-
 PINGED_CONTAINERS_PER_NODE_MAX: Final = 3  # containers of one node: one may have ended meanwhile
+
+_REPAIR: Final = "a running daemon repairs this; if it cannot, `dray node ls` shows why"
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,3 +197,38 @@ def _suggest_accept_rules(chains: tuple[str, ...], match: str) -> str:
     if not commands:
         return "find the rule that drops them: nft list ruleset"
     return f"{'; '.join(commands)} (and the same in the file that the chain comes from)"
+
+
+def find_encryption_problems(config: NetworkConfig) -> tuple[tuple[str, str], ...]:
+    """Return the first problem with its fix, since the later ones follow from it; blocks."""
+    if not list_key_numbers(config.encryption):
+        return ()
+    try:
+        run_tool("wg", "--version")
+        observed = wireguard.read_state()
+    except DrayError as error:
+        return ((error.message, error.hint),)
+    if not wireguard.list_guard_table():
+        return ((f"the nftables table {GUARD_TABLE_NAME} is missing", _REPAIR),)
+    if not wireguard.list_guard_table(with_probes=bool(list_probed_peers(config))):
+        return ((f"the nftables table {PROBE_TABLE_NAME} is missing", _REPAIR),)
+    steps = plan_wireguard(config, observed, read_underlay_mtu(config.address, observed.links))
+    return tuple((step.problem, _REPAIR) for step in steps[:1])
+
+
+def describe_paths(config: NetworkConfig, mtus: Mapping[NetworkPeer, int]) -> tuple[str, ...]:
+    """Return a line for each peer of a mesh pair that responded to packets of a size; blocks."""
+    number, peers = config.sending_key_number, list_probed_peers(config)
+    endpoints = wireguard.read_endpoints(number) if peers else {}
+    lines = []
+    for peer in filter(mtus.get, peers):
+        if endpoint := endpoints.get(dict(peer.public_keys).get(number, "")):
+            relays = [
+                relay.address
+                for relay in list_usable_relays(config)
+                if endpoint.host
+                == derive_relayed_address(config.range_cidr, relay.subnet, peer.subnet)
+            ]
+            way = f"relayed by {relays[0]}" if relays else f"direct at {endpoint}"
+            lines.append(f"{peer.address}: {way}; packets of {mtus[peer]} bytes pass")
+    return tuple(lines)

@@ -18,7 +18,7 @@ from dray.cluster.port_reports import PortRefusal
 from dray.errors import Unavailable
 from dray.model import UNPUBLISHED
 from dray.node.dns.handover import kill_peer, short_socket_path
-from dray.node.network.core.port_proxy import derive_proxy_target, normalize_host_ip
+from dray.node.network.core.ipam import derive_proxy_target, normalize_host_ip
 from dray.node.network.ipv6 import proxy_child
 from dray.node.network.linux.port_claims import PortClaim
 from dray.node.system.systemd import start_detached

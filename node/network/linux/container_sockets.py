@@ -7,24 +7,35 @@ the whole host.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable
+import socket
+import struct
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from dray.errors import Unavailable
 from dray.node.core.running_requests import TcpConnection
-from dray.node.network.linux.socket_diag import list_tcp_connections, list_tcp_listeners
-
-__all__ = [
-    "count_inbound_connections",
-    "count_open_connections",
-    "is_listening",
-    "list_inbound_connections",
-    "listening_ports",
-]
+from dray.node.network.core.netlink import get_attribute_value, iter_messages, parse_attributes
+from dray.node.network.linux.netlink_dump import dump_table
+from dray.node.runtime.processes import open_socket_beside_process
 
 _TCP_ESTABLISHED: Final = "01"  # include/net/tcp_states.h
 _TCP_LISTEN: Final = "0A"
+
+_TIMEOUT_S: Final = 5.0
+# linux/netlink.h, sock_diag.h and inet_diag.h
+_NETLINK_SOCK_DIAG: Final = 4
+_SOCK_DIAG_BY_FAMILY: Final = 20
+_LISTEN_STATE_MASK: Final = 1 << 10
+_ESTABLISHED_STATE_MASK: Final = 1 << 1
+_INET_DIAG_INFO: Final = 2
+_REQUEST: Final = struct.Struct("=BBBxI48x")  # inet_diag_req_v2: family, protocol, ext, states
+_RESPONSE: Final = struct.Struct("!4xH2x16s")  # inet_diag_msg: local port, local address
+_CONNECTION_ADDRESSES: Final = struct.Struct("!4xH2x16s16s")  # the same, and the remote address
+_CONNECTION_QUEUES: Final = struct.Struct("=44xQ4xII8x")  # all of it: cookie, rqueue, wqueue
+# tcp_info: last_data_sent, last_data_recv, last_ack_recv (ms ago), data_segs_in, data_segs_out
+_TCP_INFO: Final = struct.Struct("=44xI4xII92xII")
+_ADDRESS_BYTES_BY_FAMILY: Final = {socket.AF_INET: 4, socket.AF_INET6: 16}
 
 
 def count_open_connections(pid: int) -> int:
@@ -132,3 +143,81 @@ def _is_loopback(packed: bytes) -> bool:
     peer = ipaddress.ip_address(packed)
     mapped = getattr(peer, "ipv4_mapped", None)
     return (mapped or peer).is_loopback
+
+
+# ---- socket diag ---------------------------------------------------------------------------------
+# Lists the TCP listeners and connections of a network namespace with sock_diag(7). /proc/net/tcp
+# walks the host's table of all connections, which takes milliseconds even if it is empty, and
+# delays the containers on that processor. Listeners are read without it.
+
+
+class EstablishedSocket(NamedTuple):
+    """An inbound or outbound connection, with its local port and its packed addresses."""
+
+    port: int
+    local: bytes
+    remote: bytes
+    connection: TcpConnection
+
+
+def list_tcp_listeners(pid: int) -> list[tuple[bytes, int]]:
+    """Return the packed address and port of each listener in a process' namespace; blocks.
+
+    Raises:
+        OSError: The process has ended, the caller is not root, or the kernel lacks `tcp_diag`.
+    """
+    kind = (socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG)
+    with open_socket_beside_process(pid, *kind) as netlink:
+        netlink.settimeout(_TIMEOUT_S)
+        return [
+            (address[:address_bytes], port)
+            for family, address_bytes in _ADDRESS_BYTES_BY_FAMILY.items()
+            for port, address in map(
+                _RESPONSE.unpack_from, _dump(netlink, family, _LISTEN_STATE_MASK)
+            )
+        ]
+
+
+def list_tcp_connections(pid: int) -> list[EstablishedSocket]:
+    """Return the established connections in a process' namespace; blocks.
+
+    Raises:
+        OSError: As `list_tcp_listeners`.
+    """
+    kind = (socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG)
+    with open_socket_beside_process(pid, *kind) as netlink:
+        netlink.settimeout(_TIMEOUT_S)
+        return [
+            established
+            for family, address_bytes in _ADDRESS_BYTES_BY_FAMILY.items()
+            for body in _dump(netlink, family, _ESTABLISHED_STATE_MASK, 1 << (_INET_DIAG_INFO - 1))
+            if (established := _parse_connection(body, address_bytes)) is not None
+        ]
+
+
+def _parse_connection(body: bytes, address_bytes: int) -> EstablishedSocket | None:
+    """Return the connection in a response; None if the kernel gave no counters for it."""
+    info = get_attribute_value(parse_attributes(body[_CONNECTION_QUEUES.size :]), _INET_DIAG_INFO)
+    if len(info) < _TCP_INFO.size:
+        return None
+    port, local, remote = _CONNECTION_ADDRESSES.unpack_from(body)
+    cookie, unread_bytes, unacknowledged_bytes = _CONNECTION_QUEUES.unpack_from(body)
+    sent_ms, received_ms, acknowledged_ms, segments_in, segments_out = _TCP_INFO.unpack_from(info)
+    connection = TcpConnection(
+        cookie,
+        received_segments=segments_in,
+        sent_segments=segments_out,
+        received_ago_s=received_ms / 1000,
+        sent_ago_s=sent_ms / 1000,
+        acknowledged_ago_s=acknowledged_ms / 1000,
+        queued_bytes=unread_bytes + unacknowledged_bytes,
+    )
+    return EstablishedSocket(port, local[:address_bytes], remote[:address_bytes], connection)
+
+
+def _dump(netlink: socket.socket, family: int, states: int, extensions: int = 0) -> Iterator[bytes]:
+    request = _REQUEST.pack(family, socket.IPPROTO_TCP, extensions, states)
+    for datagram in dump_table(netlink, _SOCK_DIAG_BY_FAMILY, request):
+        yield from (
+            body for kind, _, body in iter_messages(datagram) if kind == _SOCK_DIAG_BY_FAMILY
+        )

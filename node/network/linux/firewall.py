@@ -6,11 +6,25 @@ The methods block and are called one at a time.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection
+import errno
+import os
+import socket
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Final
 
+from dray.errors import Unavailable
 from dray.machine.tools import CommandFailed
+from dray.node.network.core.netlink import (
+    CT_DELETE_MESSAGE,
+    CT_DUMP_MESSAGE,
+    IPV4_BODY_HEADER,
+    NLM_F_ACK,
+    ConntrackFilter,
+    encode_request,
+    iter_messages,
+    parse_errno,
+)
 from dray.node.network.core.observed import parse_nft_chains, parse_nft_set_elements
 from dray.node.network.core.table.ruleset import (
     BASE_CHAINS,
@@ -19,11 +33,8 @@ from dray.node.network.core.table.ruleset import (
     conntrack_timeout_commands,
 )
 from dray.node.network.core.table.state import NftTableState
-from dray.node.network.core.tracked_flows import ConntrackFilter
-from dray.node.network.linux.conntrack import delete_flows
-from dray.node.network.linux.nft import NftClient
-
-__all__ = ["Firewall"]
+from dray.node.network.linux.netlink_dump import RECEIVE_BYTES_MAX, dump_table
+from dray.node.network.linux.nft import NETLINK_NETFILTER, NftClient
 
 # States of TCP connections as nft names them; two of the kernel's settings have other names.
 _TCP_STATES: Final = (
@@ -32,12 +43,15 @@ _TCP_STATES: Final = (
 )  # fmt: skip
 _SYSCTL_NAMES_BY_STATE: Final = {"retrans": "max_retrans", "unack": "unacknowledged"}
 
+NETLINK_TIMEOUT_S: Final = 30.0
+# The socket's buffer has room for an error about each deletion.
+DELETE_BATCH_SIZE: Final = 64
+
 
 class Firewall:
     """Writes dray's table, and remembers its chains to notice when others change them."""
 
     def __init__(self) -> None:
-        """Write nothing yet."""
         self._nft = NftClient()
         self._last_written_chains: dict[str, str] = {}
 
@@ -76,25 +90,15 @@ class Firewall:
 
     def list_tunnel_peers(self) -> frozenset[str]:
         """Return the nodes whose packets the table lets into the tunnel; none without one."""
-        if not self.table_exists():
-            return frozenset()
-        return parse_nft_set_elements(
-            self._nft.run_list_command(f"list set ip {NFT_TABLE_NAME} peers")
-        )
+        return self._list_set("peers") if self.table_exists() else frozenset()
 
     def list_known_container_ips(self) -> frozenset[str]:
         """Return the addresses in the set `known`; none without a table."""
-        if not self.table_exists():
-            return frozenset()
-        return parse_nft_set_elements(
-            self._nft.run_list_command(f"list set ip {NFT_TABLE_NAME} known")
-        )
+        return self._list_set("known") if self.table_exists() else frozenset()
 
     def take_addresses_with_new_connections(self) -> frozenset[str]:
         """Return the watched addresses that received a connection since the last call."""
-        addresses = parse_nft_set_elements(
-            self._nft.run_list_command(f"list set ip {NFT_TABLE_NAME} {CONNECTION_SEEN_SET}")
-        )
+        addresses = self._list_set(CONNECTION_SEEN_SET)
         if addresses:
             self._nft.run_transaction(
                 f"delete element ip {NFT_TABLE_NAME} {CONNECTION_SEEN_SET} "
@@ -164,6 +168,10 @@ class Firewall:
         """
         delete_flows(ConntrackFilter(udp_ports=ports))
 
+    def _list_set(self, name: str) -> frozenset[str]:
+        listing = self._nft.run_list_command(f"list set ip {NFT_TABLE_NAME} {name}")
+        return parse_nft_set_elements(listing)
+
     def _list_chains(self) -> dict[str, str]:
         """Return the rules of every chain of the table; nothing without a table.
 
@@ -182,3 +190,56 @@ def _read_conntrack_timeouts_s() -> dict[str, int]:
         for state in _TCP_STATES
     }
     return {state: int(file.read_text()) for state, file in files.items()}
+
+
+# ---- conntrack -----------------------------------------------------------------------------------
+# Deletes conntrack entries over netlink, with a single scan of the table. Every scan walks the
+# kernel's whole hash table, which takes 10 ms on a host with 24 GiB even when it is empty. The
+# `conntrack` tool would scan once per address and direction.
+
+
+def delete_flows(wanted: ConntrackFilter) -> int:
+    """Delete the selected connections; return how many were found.
+
+    Raises:
+        Unavailable: Not all were deleted.
+    """
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as netlink_socket:
+            netlink_socket.settimeout(NETLINK_TIMEOUT_S)
+            deletions = [
+                body
+                for part in dump_table(netlink_socket, CT_DUMP_MESSAGE, IPV4_BODY_HEADER)
+                for body in wanted.build_delete_requests(part)
+            ]
+            for at in range(0, len(deletions), DELETE_BATCH_SIZE):
+                _send_deletions(netlink_socket, deletions[at : at + DELETE_BATCH_SIZE])
+    except OSError as error:
+        raise Unavailable(
+            f"the kernel's connection tracking: {error.strerror or error}",
+            hint="it needs the module nf_conntrack_netlink",
+        ) from error
+    return len(deletions)
+
+
+def _send_deletions(netlink_socket: socket.socket, bodies: Sequence[bytes]) -> None:
+    """Send deletions. The kernel answers those that fail, and the last one."""
+    last = len(bodies)
+    netlink_socket.send(
+        b"".join(
+            encode_request(CT_DELETE_MESSAGE, NLM_F_ACK if number == last else 0, number, body)
+            for number, body in enumerate(bodies, 1)
+        )
+    )
+    while True:
+        for _, number, body in iter_messages(netlink_socket.recv(RECEIVE_BYTES_MAX)):
+            _raise_for_errno(body)
+            if number == last:
+                return
+
+
+def _raise_for_errno(answer: bytes) -> None:
+    """Raise the kernel's error, unless it says that a connection has ended meanwhile."""
+    number = parse_errno(answer)
+    if number not in (0, errno.ENOENT):
+        raise OSError(number, os.strerror(number))

@@ -2,7 +2,7 @@
 
 It only signals that something changed; the caller then checks everything. Routine events are
 ignored: the daemon's own nftables changes, and container interfaces that come and go
-(`unbridged_links`).
+(`check_triggers`).
 """
 
 from __future__ import annotations
@@ -10,12 +10,10 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable
-from types import TracebackType
 from typing import Final, Self
 
+from dray.node.network.core.check_triggers import UnbridgedVethTracker, is_wireguard_deletion
 from dray.node.network.core.netlink import MESSAGE_HEADER
-from dray.node.network.core.unbridged_links import UnbridgedVethTracker
-from dray.node.network.core.wireguard_events import is_wireguard_deletion
 from dray.node.network.linux.nft import NETLINK_NETFILTER
 from dray.node.system.signals import wait_at_most
 
@@ -67,12 +65,7 @@ class NetworkWatcher:
             self._sockets.append(netlink_socket)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         """Stop watching."""
         loop = asyncio.get_running_loop()
         for netlink_socket in self._sockets:

@@ -25,7 +25,7 @@ from dray.machine.tools import (
     TOOL_TIMEOUT_S,
     CommandFailed,
 )
-from dray.node.network.core.table.replacement import keep_base_chains
+from dray.node.network.core.table.state import keep_base_chains
 from dray.node.network.linux import nft_child
 from dray.utils.programs import start_program, wait_for_exit
 
@@ -45,7 +45,6 @@ class NftClient:
     """
 
     def __init__(self) -> None:
-        """Start nothing yet."""
         self._child: _HelperProcess | None = None
         self._finalizer: weakref.finalize[[], NftClient] | None = None
         self._netlink_ports: frozenset[int] = frozenset()

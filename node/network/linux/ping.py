@@ -7,7 +7,6 @@ import contextlib
 import os
 import socket
 from collections.abc import Callable, Collection, Mapping
-from types import TracebackType
 from typing import Final, Self
 
 from dray.errors import FailedPrecondition
@@ -113,12 +112,7 @@ class _Pinger:
         asyncio.get_running_loop().add_reader(self._socket, self._read_replies)
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         asyncio.get_running_loop().remove_reader(self._socket)
         self._socket.close()
 

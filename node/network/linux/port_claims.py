@@ -43,7 +43,6 @@ class PortClaims:
     """The ports that this node has reserved; thread-safe."""
 
     def __init__(self) -> None:
-        """Hold nothing."""
         # Without a socket while another program still has a port that was taken over, and for IPv6.
         self._sockets_and_owners: dict[PortClaim, tuple[socket.socket | None, str]] = {}
         self._lock = threading.RLock()

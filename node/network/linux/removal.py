@@ -21,7 +21,7 @@ from dray.node.network.core.plan import UNREACHABLE_ROUTE_METRIC
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, NFT_TABLE_NAME, TUNNEL_NAME
 from dray.node.network.core.wireguard import INTERFACE_NAMES
 from dray.node.network.linux import kernel
-from dray.node.network.linux.firewalld import remove_tunnel_from_trusted_zone
+from dray.node.network.linux.kernel import remove_tunnel_from_trusted_zone
 from dray.node.network.linux.wireguard import remove_wireguard
 
 __all__ = ["remove_empty_chain", "remove_host_network_config"]
@@ -48,9 +48,8 @@ def remove_host_network_config() -> None:
     for table in ("filter", "raw"):
         _remove_accept_rules(table)
     _remove_docker_accept_rules()
-    run_tool(
-        "nft", f"add table ip {NFT_TABLE_NAME}; delete table ip {NFT_TABLE_NAME}"
-    )  # whether it exists or not
+    # This works whether the table exists or not.
+    run_tool("nft", f"add table ip {NFT_TABLE_NAME}; delete table ip {NFT_TABLE_NAME}")
     remove_wireguard()
     for name in (TUNNEL_NAME, *INTERFACE_NAMES):
         remove_tunnel_from_trusted_zone(name)

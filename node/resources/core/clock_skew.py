@@ -25,7 +25,6 @@ class ClockSkewEstimator:
     """Estimates the clock's offset from the messages of one stream."""
 
     def __init__(self) -> None:
-        """Start without messages."""
         # (their wall clock minus our monotonic one, the longest possible delay of the message)
         self._samples: deque[tuple[float, float]] = deque(maxlen=_SAMPLES_MAX)
 

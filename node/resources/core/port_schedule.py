@@ -12,9 +12,8 @@ from typing import Final
 __all__ = ["PortPollSchedule"]
 
 POLLS_PER_ROUND_MAX: Final = 32  # of one measurement; the most overdue containers come first
-NEW_CONTAINER_AGE_S: Final = (
-    1_800.0  # until this age a container is read at least every `NEW_CONTAINER_INTERVAL_MAX_S`
-)
+# Until this age a container is read at least every `NEW_CONTAINER_INTERVAL_MAX_S`.
+NEW_CONTAINER_AGE_S: Final = 1_800.0
 NEW_CONTAINER_INTERVAL_MAX_S: Final = 30.0
 OLD_CONTAINER_INTERVAL_S: Final = 900.0
 
@@ -23,7 +22,6 @@ class PortPollSchedule:
     """When each container is read next."""
 
     def __init__(self) -> None:
-        """Know no container yet."""
         self._poll_times_by_container: dict[str, tuple[float, float]] = {}  # first seen, next read
 
     def pop_due_containers(self, container_ids: Collection[str], now_s: float) -> list[str]:

@@ -16,9 +16,8 @@ __all__ = ["BUCKETS_MAX", "BUCKET_DURATION_S", "TRACKED_SLOTS_MAX", "UsageRecord
 
 BUCKET_DURATION_S: Final = 60.0
 BUCKETS_MAX: Final = 60
-TRACKED_SLOTS_MAX: Final = (
-    1_016  # twice the tasks of a node: the last of an hour's deployments and jobs
-)
+# Twice the tasks of a node: the last of an hour's deployments and jobs.
+TRACKED_SLOTS_MAX: Final = 1_016
 _MANTISSA_BITS: Final = 11  # mantissa bits; the rest of the 16 are the exponent
 
 
@@ -43,7 +42,6 @@ class UsageRecorder:
     """The last hour of usage, in one ring buffer for the host and one for each active slot."""
 
     def __init__(self) -> None:
-        """Know nothing yet."""
         self._host_ring = _new_ring()
         self._ring_by_slot: dict[SlotKey, array[int]] = {}
         self._closed_bucket_count = 0  # that have ended

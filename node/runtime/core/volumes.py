@@ -1,12 +1,12 @@
 """Decides which volumes a task needs, and whether existing ones match their definitions.
 
-The engine applies a volume's options only at creation, and afterwards returns the existing volume.
-A node that created it before the options changed would keep using different data than all other
-nodes.
-
 A named volume pins its service to a node. An empty volume in place of a missing one would hide the
 loss of its data, so only those that the leader lists as `creatable_volumes` are created; all others
 must exist. Mounts in the spec name the volume's key in its project; Docker gets the full name.
+
+The engine applies a volume's options only at creation, and afterwards returns the existing volume.
+A node that created it before the options changed would keep using different data than all other
+nodes.
 """
 
 from __future__ import annotations

@@ -37,17 +37,11 @@ from dray.errors import (
 from dray.model import Health, Healthcheck, ImageOptions, StringMap
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.core.volumes import find_volume_conflict, needs_recreation
-from dray.node.runtime.default_limits import DEFAULT_PIDS_MIN
 from dray.node.runtime.docker.client import (
     CONCURRENT_CALLS_MAX,
     EngineApiError,
     EngineClient,
     quote_path_segment,
-)
-from dray.node.runtime.docker.core.added_labels import (
-    label_volume_name,
-    labelled_volume_name,
-    merge_companion_labels,
 )
 from dray.node.runtime.docker.core.answers import (
     EVENT_ACTIONS,
@@ -71,21 +65,33 @@ from dray.node.runtime.docker.core.create_request import (
 )
 from dray.node.runtime.docker.core.errors import classify_engine_error, to_single_line
 from dray.node.runtime.docker.core.inspect_cache import InspectCache
+from dray.node.runtime.docker.core.storage import (
+    label_volume_name,
+    labelled_volume_name,
+    merge_companion_labels,
+)
 from dray.node.runtime.docker.events import EventHub, wait_for_event
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.images import (
+    LayerIndex,
+    assemble_image,
     import_image,
     inspect_image,
+    load_image,
     open_image_archive,
     tag_image,
 )
-from dray.node.runtime.docker.keepers import VolumeKeepers
-from dray.node.runtime.docker.layers import LayerIndex, assemble_image
-from dray.node.runtime.docker.load import load_image
 from dray.node.runtime.docker.log_rotation import LogDefaults, is_log_rotated
-from dray.node.runtime.docker.logins import NodeLoginReader, retry_with_node_login
-from dray.node.runtime.docker.pull import STALL_TIMEOUT_S, ImagePuller, find_image, resolve_image
+from dray.node.runtime.docker.pull import (
+    STALL_TIMEOUT_S,
+    ImagePuller,
+    NodeLoginReader,
+    find_image,
+    resolve_image,
+    retry_with_node_login,
+)
 from dray.node.runtime.docker.storage import (
+    VolumeKeepers,
     find_volume_directory,
     list_mounts,
     open_volume,
@@ -116,7 +122,7 @@ from dray.node.runtime.interface import (
     VolumeRequest,
 )
 from dray.node.runtime.listener import EventListener
-from dray.node.runtime.process_exit import watch_process_exit
+from dray.node.runtime.processes import DEFAULT_PIDS_MIN, watch_process_exit
 from dray.utils.backoff import Backoff
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
@@ -125,18 +131,15 @@ __all__ = ["DockerRuntime", "concurrent_start_limit"]
 RESPONSE_TIMEOUT_S: Final = 60.0  # a start on a busy disk takes seconds, not minutes
 INSPECT_INTERVAL_S: Final = 300.0  # while waiting for an end without events
 REMOVAL_POLL_BACKOFF: Final = Backoff(first_s=0.02, max_s=1.0)
-INSPECT_CACHE_MAX_AGE_S: Final = (
-    5.0  # covers the time from a start's inspection to the wait for the end
-)
+# Covers the time from a start's inspection to the wait for the end.
+INSPECT_CACHE_MAX_AGE_S: Final = 5.0
 UNSTARTED_CONTAINERS_MAX: Final = 1_024  # containers
 CONCURRENT_STARTS_MAX: Final = 12  # creates and starts at a time; other calls do not wait for them
 CONCURRENT_STARTS_MIN: Final = 3
-CONCURRENT_STARTS_BEYOND_CORES: Final = (
-    1  # beside one per core, to keep them busy; more only take longer each
-)
-STUCK_START_TIMEOUT_FRACTION: Final = (
-    1 / 6
-)  # of the response timeout, after which a start counts as stuck
+# Beside one per core, to keep them busy; more only take longer each.
+CONCURRENT_STARTS_BEYOND_CORES: Final = 1
+# The share of the response timeout after which a start counts as stuck.
+STUCK_START_TIMEOUT_FRACTION: Final = 1 / 6
 STUCK_STARTS_MAX: Final = 3  # stuck starts that may give up their slots
 KILL_TIMEOUT_S: Final = 30.0  # a process that outlives SIGKILL for so long is stuck in the kernel
 
@@ -233,7 +236,9 @@ class DockerRuntime:
                 return Refused(RefusalKind.VOLUME_MISSING, f"volume {name} is not on this node")
         entrypoint: tuple[str, ...] = ()
         if needs_image_entrypoint(request.spec):
-            image_entrypoint = await self._read_image_entrypoint(request.spec.image.reference)
+            image_entrypoint = await self._read_image_list(
+                request.spec.image.reference, "Entrypoint"
+            )
             if isinstance(image_entrypoint, Refused):
                 return image_entrypoint
             entrypoint = image_entrypoint
@@ -323,11 +328,11 @@ class DockerRuntime:
         text = f"image {image.reference} on this node is for {actual}, not for {image.platform}"
         return Refused(RefusalKind.WRONG_PLATFORM, text)
 
-    async def _read_image_entrypoint(self, reference: str) -> tuple[str, ...] | Refused:
+    async def _read_image_list(self, reference: str, key: str) -> tuple[str, ...] | Refused:
         image = await find_image(self._client, reference)
         if image is None:
             return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {reference}")
-        return tuple((image.get("Config") or {}).get("Entrypoint") or ())
+        return tuple((image.get("Config") or {}).get(key) or ())
 
     async def start(self, container_id: str) -> StartResult | Refused:
         """Start a created container; does nothing if it has run."""
@@ -558,9 +563,8 @@ class DockerRuntime:
 
     @contextlib.asynccontextmanager
     async def _open_events(self) -> AsyncIterator[EngineStream]:
-        await (
-            self._client.negotiate_api_version()
-        )  # the engine may have been replaced by another version
+        # The engine may have been replaced by another version.
+        await self._client.negotiate_api_version()
         # The engine responds shortly before it records events from the new stream's start, so those
         # since its own time now are requested.
         info = await self._client.call("GET", "/info")
@@ -618,10 +622,7 @@ class DockerRuntime:
 
     async def list_image_volumes(self, reference: str) -> tuple[str, ...] | Refused:
         """Return the paths that a local image declares with `VOLUME`."""
-        image = await find_image(self._client, reference)
-        if image is None:
-            return Refused(RefusalKind.IMAGE_NOT_FOUND, f"No such image: {reference}")
-        return tuple((image.get("Config") or {}).get("Volumes") or ())
+        return await self._read_image_list(reference, "Volumes")
 
     async def read_image_healthcheck(self, image_id: str) -> Healthcheck | None:
         """Return the `HEALTHCHECK` of a local image; None: it declares none."""
@@ -695,9 +696,8 @@ class DockerRuntime:
         """Create a volume if it does not exist, or has no data and was made with other options."""
         volume: Volume | Refused | None = await self.find_volume(request.name)
         if isinstance(volume, Volume) and needs_recreation(volume, request):
-            async with (
-                self._volume_recreate_lock
-            ):  # two tasks would remove what the other one has made
+            # Two tasks would remove what the other one has made.
+            async with self._volume_recreate_lock:
                 volume = await self._remove_if_outdated(request)
                 volume = volume or await self._create_volume(request)
         volume = volume or await self._create_volume(request)
@@ -729,7 +729,7 @@ class DockerRuntime:
         """Add labels to an existing volume, in place of those that were added before."""
         request = VolumeRequest(label_volume_name(name), labels=labels)
         async with self._keepers.release(name):
-            result = await self._delete(f"/volumes/{quote_path_segment(request.name)}")
+            result = await self._delete(_get_volume_path(request.name))
             created = result or await self._create_volume(request)
         if isinstance(created, Refused):
             raise Unavailable(f"cannot label volume {name}: {created.message}")
@@ -774,12 +774,10 @@ class DockerRuntime:
         response = await self._client.call("GET", "/volumes", query={"filters": filters})
         entries = {entry["Name"]: entry for entry in response.get("Volumes") or ()}
         for name in set(map(labelled_volume_name, entries)) - {"", *entries}:
-            if (
-                entry := await self._get_or_none(f"/volumes/{quote_path_segment(name)}")
-            ) is not None:
+            if (entry := await self._get_or_none(_get_volume_path(name))) is not None:
                 entries[name] = entry
             else:  # removed with `docker volume rm`
-                await self._delete(f"/volumes/{quote_path_segment(label_volume_name(name))}")
+                await self._delete(_get_volume_path(label_volume_name(name)))
         listed = map(volume_from_json, merge_companion_labels(entries.values()))
         return tuple(sorted(listed, key=lambda volume: volume.name))
 
@@ -790,10 +788,8 @@ class DockerRuntime:
     async def remove_engine_volume(self, name: str) -> Refused | None:
         """Like `remove_volume`, but data and snapshots in the node's pool stay."""
         async with self._keepers.release(name):
-            refused = await self._delete(f"/volumes/{quote_path_segment(name)}")
-            return refused or await self._delete(
-                f"/volumes/{quote_path_segment(label_volume_name(name))}"
-            )
+            refused = await self._delete(_get_volume_path(name))
+            return refused or await self._delete(_get_volume_path(label_volume_name(name)))
 
     async def _delete(self, path: str) -> Refused | None:
         try:
@@ -808,7 +804,7 @@ class DockerRuntime:
 
     async def find_volume(self, name: str) -> Volume | None:
         """Return a volume with the labels that it was created with; None: there is none."""
-        details = await self._get_or_none(f"/volumes/{quote_path_segment(name)}")
+        details = await self._get_or_none(_get_volume_path(name))
         return None if details is None else volume_from_json(details)
 
     async def close(self) -> None:
@@ -845,3 +841,7 @@ async def _gather_all(calls: Iterable[Coroutine[None, None, T]]) -> list[T]:
             raise outcome
         results.append(outcome)
     return results
+
+
+def _get_volume_path(name: str) -> str:
+    return f"/volumes/{quote_path_segment(name)}"

@@ -37,13 +37,10 @@ __all__ = [
     "select_api_version",
 ]
 
-CONCURRENT_CALLS_MAX: Final = (
-    16  # at a time; twice what keeps a small host's engine busy with starts
-)
-API_VERSION_MAX: Final[ApiVersion] = (
-    1,
-    48,
-)  # the newest one whose responses this code was written for
+# Twice what keeps a small host's engine busy with starts.
+CONCURRENT_CALLS_MAX: Final = 16
+# The newest one whose responses this code was written for.
+API_VERSION_MAX: Final[ApiVersion] = (1, 48)
 RESPONSE_BYTES_MAX: Final = 64 * 1024 * 1024  # a list of 500 containers has about 2 MB
 
 _VERSION_MISMATCH_PATTERN: Final = re.compile(r"client version \S+ is too (old|new)")

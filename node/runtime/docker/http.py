@@ -166,6 +166,11 @@ class EngineStream:
         """Return the rest of a short body, as text; what is beyond 64 KiB is not read."""
         return (await self.read_exactly(ERROR_BODY_BYTES_MAX)).decode("utf-8", "replace")
 
+    async def iter_body(self) -> AsyncIterator[bytes]:
+        """Yield the rest of the body as it arrives."""
+        while piece := await self.read():
+            yield piece
+
     async def read_error_message(self) -> str:
         """Return the engine's error message from the body of a response with status >= 400."""
         body = await self.read_text()

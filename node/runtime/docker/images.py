@@ -1,37 +1,41 @@
-"""Looks images up in the engine, and copies them as archives without tags."""
+"""Looks images and their layers up in the engine, and saves and loads them as archives."""
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+import json
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import AbstractAsyncContextManager
+from functools import partial
 from typing import Final
 
-from dray.errors import InvalidRequest, NotFound, ResourceExhausted, Unavailable
-from dray.images import DISK_FULL_KEY, repository_of
+from dray.errors import DrayError, InvalidRequest, NotFound, ResourceExhausted, Unavailable
+from dray.images import DISK_FULL_KEY, is_meant, is_sent, repository_of
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
+from dray.node.runtime.docker.core.answers import (
+    EngineJson,
+    extract_stream_error,
+    uses_containerd_store,
+)
 from dray.node.runtime.docker.core.errors import classify_pull_error, to_single_line
 from dray.node.runtime.docker.http import EngineStream
-from dray.node.runtime.docker.load import UNPACK_TIMEOUT_S, read_load_result
 from dray.node.runtime.docker.pull import (
     find_image,
     matches_platform,
     split_name_and_tag,
 )
-from dray.node.runtime.interface import RefusalKind
+from dray.node.runtime.interface import LocalLayers, RefusalKind
+from dray.utils.chunks import prepend_chunk
 from dray.views import ImageInfo, ImageLookup
-
-__all__ = [
-    "import_image",
-    "inspect_image",
-    "load_untagged_image",
-    "open_image_archive",
-    "remove_if_unnamed",
-    "tag_image",
-]
 
 IMAGE_EXPORT_TIMEOUT_S: Final = 300.0  # the engine packs a whole image before it responds
 _LOADED_ID_PREFIX: Final = "Loaded image ID: "
 _UNPACK_ERROR_PREFIX: Final = "Error unpacking image "  # containerd's store keeps the image
+
+LOADED_IMAGE_IDS_MAX: Final = 1_000  # images that are remembered
+UNPACK_TIMEOUT_S: Final = 600.0  # limit for unpacking the last layers, once the archive was sent
+
+OTHER_IMAGES_MAX: Final = 200  # the newest ones; each is inspected once
 
 
 async def inspect_image(client: EngineClient, lookup: ImageLookup) -> ImageInfo:
@@ -55,12 +59,7 @@ async def open_image_archive(
         if stream.status >= 400:
             text = to_single_line(await stream.read_error_message())
             raise NotFound(text) if stream.status == 404 else Unavailable(text)
-        yield _iter_body(stream)
-
-
-async def _iter_body(stream: EngineStream) -> AsyncIterator[bytes]:
-    while piece := await stream.read():
-        yield piece
+        yield stream.iter_body()
 
 
 async def import_image(client: EngineClient, reference: str, chunks: AsyncIterator[bytes]) -> None:
@@ -75,14 +74,7 @@ async def load_untagged_image(client: EngineClient, chunks: AsyncIterator[bytes]
         InvalidRequest: The engine refused the archive, or could not unpack it.
         ResourceExhausted: The disk is full.
     """
-    async with client.stream(
-        "POST",
-        "/images/load",
-        query={"quiet": "1"},
-        headers={"Content-Type": "application/x-tar"},
-        upload=chunks,
-        answer_timeout_s=UNPACK_TIMEOUT_S,
-    ) as stream:
+    async with _post_archive(client, chunks) as stream:
         problem, lines = await read_load_result(stream)
     ids = [
         line.removeprefix(_LOADED_ID_PREFIX) for line in lines if line.startswith(_LOADED_ID_PREFIX)
@@ -117,3 +109,178 @@ async def tag_image(client: EngineClient, image_id: str, reference: str) -> None
     await client.call(
         "POST", f"/images/{quote_path_segment(image_id)}/tag", query={"repo": name, "tag": tag}
     )
+
+
+# ---- load ----------------------------------------------------------------------------------------
+# Loads an image from a `docker save` archive instead of pulling it from a registry. With the
+# containerd image store, an engine identifies an image by its manifest and generates a new one for
+# an archive from an older engine, so the id differs. There the engine's confirmation that it loaded
+# the name counts, and its id is remembered alongside the expected one.
+
+
+async def load_image(
+    client: EngineClient,
+    reference: str,
+    image_id: str,
+    chunks: AsyncIterator[bytes],
+    loaded: dict[tuple[str, str], str],
+) -> None:
+    """Load an image, unless the engine has it; see `Runtime.load_image`.
+
+    Args:
+        client: The engine.
+        reference: The image's name.
+        image_id: Its id on the host that it comes from.
+        chunks: The archive.
+        loaded: The engine's own ids of images loaded before, by name and expected id; updated.
+    """
+    before = await _find_image_id(client, reference)
+    if is_meant(reference, image_id, before) or (
+        before and loaded.get((reference, image_id)) == before
+    ):
+        return
+    first = await anext(chunks, b"")
+    if not first:
+        raise NotFound(f"there is no image {reference} on this node")
+    async with _post_archive(client, prepend_chunk(first, chunks)) as stream:
+        problem, names = await read_load_result(stream)
+    loaded_id = await _find_image_id(client, reference)
+    if is_meant(reference, image_id, loaded_id):
+        return
+    if loaded_id and reference in names and await _uses_manifest_ids(client, reference):
+        loaded[reference, image_id] = loaded_id
+        if len(loaded) > LOADED_IMAGE_IDS_MAX:
+            del loaded[next(iter(loaded))]
+        return
+    cause = problem or f"the archive contains {loaded_id or 'no such image'}, not {image_id}"
+    raise InvalidRequest(f"image {reference}: {cause}")
+
+
+async def _find_image_id(client: EngineClient, reference: str) -> str:
+    """Return the engine's id of an image; empty: it has none of that name."""
+    image = await find_image(client, reference)
+    return "" if image is None else str(image["Id"])
+
+
+async def _uses_manifest_ids(client: EngineClient, reference: str) -> bool:
+    """Return whether the engine identifies an image by the digest of its manifest."""
+    image = await find_image(client, reference) or {}
+    digests = [str(repo_digest).partition("@")[2] for repo_digest in image.get("RepoDigests") or ()]
+    return image.get("Id") in digests
+
+
+async def read_load_result(stream: EngineStream) -> tuple[str, frozenset[str]]:
+    """Return the engine's error (empty: none) and the names that it has loaded.
+
+    There may be an error after a good status too.
+    """
+    if stream.status >= 400:
+        return to_single_line(await stream.read_error_message()), frozenset()
+    problem, names = "", set()
+    while line := await stream.read_line():
+        try:
+            message = json.loads(line)
+        except ValueError:
+            continue
+        if isinstance(message, dict):
+            problem = extract_stream_error(message) or problem
+            names.add(str(message.get("stream") or "").strip().removeprefix("Loaded image: "))
+    return to_single_line(problem), frozenset(names)
+
+
+def _post_archive(
+    client: EngineClient, chunks: AsyncIterator[bytes]
+) -> AbstractAsyncContextManager[EngineStream]:
+    return client.stream(
+        "POST",
+        "/images/load",
+        query={"quiet": "1"},
+        headers={"Content-Type": "application/x-tar"},
+        upload=chunks,
+        answer_timeout_s=UNPACK_TIMEOUT_S,
+    )
+
+
+# ---- layers --------------------------------------------------------------------------------------
+# Lists the layers of local images, and loads archives that omit some of them. The classic image
+# store does not open the file of a layer that it has. containerd's store refuses an archive in
+# Docker's format that lacks one. It accepts one in OCI format, but the image may then lack content
+# and cannot be passed on. So there the omitted layers are read from a local image.
+
+
+class LayerIndex:
+    """The layers of an engine's images."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+        self._layers_by_id: dict[str, tuple[str, ...]] = {}
+
+    async def list_layers(
+        self, references: Sequence[str], *, with_others: bool
+    ) -> tuple[LocalLayers, ...]:
+        """Return the layers of local images; see `Runtime.list_image_layers`."""
+        images = [
+            LocalLayers(image["Id"], _get_layers(image), reference)
+            for reference in references
+            if (image := await self._inspect(reference))
+        ]
+        if with_others:
+            listed = await self._client.call("GET", "/images/json")
+            listed.sort(key=lambda image: image.get("Created", 0), reverse=True)
+            layers_by_id = {}
+            for entry in listed[:OTHER_IMAGES_MAX]:
+                image_id, tags = entry["Id"], entry.get("RepoTags") or ()
+                cached = self._layers_by_id.get(image_id)
+                layers = layers_by_id[image_id] = cached or _get_layers(
+                    await self._inspect(image_id)
+                )
+                images.append(LocalLayers(image_id, layers, next(filter(is_sent, tags), "")))
+            self._layers_by_id = layers_by_id
+        return tuple(images)
+
+    async def _inspect(self, reference: str) -> EngineJson:
+        """Return an image's description; nothing if it is missing or damaged."""
+        with contextlib.suppress(EngineApiError):
+            path = f"/images/{quote_path_segment(reference)}/json"
+            image: EngineJson = await self._client.call("GET", path, blames_request=True)
+            return image
+        return {}
+
+
+async def assemble_image(
+    client: EngineClient, reference: str, chunks: AsyncIterator[bytes], bases: Sequence[LocalLayers]
+) -> None:
+    """Verify, load and tag an image; see `Runtime.assemble_image`."""
+    from dray.node.runtime.image_assembly import ImageAssembler
+
+    needs_all_files = uses_containerd_store(await client.call("GET", "/info"))
+    save_image = partial(open_image_archive, client) if needs_all_files else None
+    assembler = ImageAssembler(bases, save_image)
+    failures: list[DrayError] = []
+
+    async def upload() -> AsyncGenerator[bytes, None]:
+        # The request ends normally after a failure, so that the engine finishes its clean-up.
+        try:
+            async with contextlib.aclosing(assembler.assemble(chunks)) as archive:
+                async for chunk in archive:
+                    yield chunk
+        except DrayError as error:
+            failures.append(error)
+
+    try:
+        async with contextlib.aclosing(upload()) as archive:
+            image_id = await load_untagged_image(client, archive)
+    except DrayError:
+        if failures:
+            raise failures[0] from None
+        raise
+    # The engine's JSON parser may read other layers from a crafted config than were verified.
+    image = await find_image(client, image_id)
+    if image is None or _get_layers(image) != assembler.layers:
+        await remove_if_unnamed(client, image_id)
+        raise InvalidRequest("the loaded image has other layers than its archive")
+    await tag_image(client, image_id, reference)
+
+
+def _get_layers(image: EngineJson) -> tuple[str, ...]:
+    return tuple((image.get("RootFS") or {}).get("Layers") or ())

@@ -36,7 +36,6 @@ class LogDefaults:
     """
 
     def __init__(self, client: EngineClient) -> None:
-        """Start without knowing them."""
         self._client = client
         self._defaults: Logging | None = None
 

@@ -9,18 +9,20 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-from collections.abc import Callable
+import os
+import re
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, TypeVar
 
-from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
+from dray.errors import DeadlineExceeded, DrayError, PeerMisbehaved, Unavailable
 from dray.images import DOCKER_HUB, is_digest, registry_of
 from dray.model import ImageOptions, PullPolicy
+from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.docker.client import EngineApiError, EngineClient, quote_path_segment
 from dray.node.runtime.docker.core.answers import EngineJson, extract_stream_error, parse_rfc3339_ns
 from dray.node.runtime.docker.core.errors import classify_pull_error
 from dray.node.runtime.docker.http import EngineStream
-from dray.node.runtime.docker.logins import NodeLoginReader, retry_with_node_login
 from dray.node.runtime.interface import (
     PullProgress,
     PullResult,
@@ -29,18 +31,6 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
 )
 from dray.node.system.signals import cancel_and_wait
-
-__all__ = [
-    "CONCURRENT_PULLS_MAX",
-    "STALL_TIMEOUT_S",
-    "ImagePuller",
-    "LayerProgress",
-    "build_auth_header",
-    "find_image",
-    "matches_platform",
-    "resolve_image",
-    "split_name_and_tag",
-]
 
 CONCURRENT_PULLS_MAX: Final = 4  # at a time; the engine itself fetches three layers at a time
 STALL_TIMEOUT_S: Final = 120.0  # after which a registry is considered hanging
@@ -52,6 +42,15 @@ _DOCKER_HUB_ADDRESS: Final = "https://index.docker.io/v1/"  # the engine's name 
 _STATUSES_WITHOUT_SIZE: Final = frozenset({"Pulling fs layer", "Waiting"})  # no size yet
 
 ProgressCallback: TypeAlias = Callable[[PullProgress], None]
+
+_T = TypeVar("_T")
+
+NodeLoginReader: TypeAlias = Callable[[str], bytes]
+"""Returns the node's entry of Docker's `auths` for a registry, or nothing; blocks."""
+
+# Docker Hub reports a private image as missing, and limits the rate of anonymous pulls.
+_AUTH_RELATED_REFUSALS: Final = (RefusalKind.IMAGE_DENIED, RefusalKind.IMAGE_NOT_FOUND)
+_RATE_LIMIT_PATTERN: Final = re.compile(r"too ?many ?requests|rate limit", re.IGNORECASE)
 
 
 async def find_image(client: EngineClient, reference: str) -> EngineJson | None:
@@ -402,3 +401,41 @@ def build_auth_header(credentials: RegistryCredentials | None, reference: str) -
         "serveraddress": _DOCKER_HUB_ADDRESS if registry == DOCKER_HUB else registry,
     }
     return {"X-Registry-Auth": base64.urlsafe_b64encode(json.dumps(fields).encode()).decode()}
+
+
+def read_node_login(registry: str) -> bytes:
+    """Return the login of the daemon's user, from `config.json` or a credential helper; blocks.
+
+    Raises:
+        FailedPrecondition: The file is malformed, or the helper fails.
+    """
+    from dray.access.registry_logins import read_registry_credentials
+
+    # systemd sets no HOME for a system service.
+    environment = {"HOME": os.path.expanduser("~"), **os.environ}  # noqa: TID251 - Docker's
+    return read_registry_credentials((registry,), environment).get(registry, b"")
+
+
+async def retry_with_node_login(
+    request: Callable[[RegistryCredentials | None], Awaitable[_T | Refused]],
+    reference: str,
+    credentials: RegistryCredentials | None,
+    own_login: NodeLoginReader | None,
+) -> _T | Refused:
+    """Make a request with a project's credentials and, if it is refused, with the node's."""
+    result = await request(credentials)
+    if not isinstance(result, Refused) or own_login is None:
+        return result
+    if result.kind not in _AUTH_RELATED_REFUSALS and not _RATE_LIMIT_PATTERN.search(result.message):
+        return result
+    registry = registry_of(reference)
+    try:
+        entry = await asyncio.to_thread(own_login, registry)
+    except DrayError as error:
+        return replace(result, message=f"{result.message}; the node's login: {error.message}")
+    node_login = parse_credentials(entry, registry) if entry else None
+    if not isinstance(node_login, RegistryCredentials) or node_login == credentials:
+        return result
+    retried = await request(node_login)
+    is_denied = isinstance(retried, Refused) and retried.kind is RefusalKind.IMAGE_DENIED
+    return result if is_denied else retried

@@ -22,7 +22,7 @@ from dray.errors import (
     PeerMisbehaved,
     Unavailable,
 )
-from dray.node.runtime.core.signals import signal_number
+from dray.node.runtime.core.exits import signal_number
 from dray.node.runtime.docker.client import EngineApiError, EngineClient
 from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
 from dray.node.runtime.docker.core.create_request import JsonObject
@@ -372,7 +372,7 @@ async def open_archive(
         if stream.status >= 400:
             text = to_single_line(await stream.read_error_message())
             raise _make_not_found(path, text) if stream.status == 404 else Unavailable(text)
-        yield _iter_body(stream)
+        yield stream.iter_body()
 
 
 def _make_not_found(path: str, text: str) -> NotFound:
@@ -388,11 +388,6 @@ def _parse_link_target(stat: str) -> str:
     except ValueError:
         return ""  # there is no such path, which reading it reports
     return str(path_stat.get("linkTarget") or "") if isinstance(path_stat, dict) else ""
-
-
-async def _iter_body(stream: EngineStream) -> AsyncIterator[bytes]:
-    while piece := await stream.read():
-        yield piece
 
 
 async def send_archive(

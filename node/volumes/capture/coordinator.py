@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import os
 import sys
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass
@@ -12,15 +13,13 @@ from typing import Any, Final
 
 from dray.clock import Clock
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
-from dray.node.runtime.interface import Container, Runtime
+from dray.node.runtime.interface import Container, ContainerMounts, Runtime
 from dray.node.system.signals import cancel_and_wait
 from dray.node.volumes.capture.freezer import GUARD_EXIT_TIMEOUT_S, Freezer, start_freezer
+from dray.node.volumes.capture.mounts import is_within
 from dray.node.volumes.capture.pauses import PauseRegistry
-from dray.node.volumes.capture.users import find_users
 from dray.units import format_duration
 from dray.utils.processes import Worker
-
-__all__ = ["CaptureResult", "CaptureSource", "capture_directories", "locate_writers"]
 
 FINAL_PASSES_MAX: Final = 3  # a final pass is repeated if a writer was not paused throughout
 _WORKER_COMMAND: Final = (
@@ -28,6 +27,9 @@ _WORKER_COMMAND: Final = (
     *("-m", "dray.node.volumes.capture.worker"),
 )
 _MESSAGE_BYTES_MAX: Final = 1_048_576
+
+# Monitoring agents and log collectors mount these. They do not write to applications' data.
+_SYSTEM_DIRECTORIES: Final = frozenset({"/", "/var", "/var/lib"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -237,3 +239,57 @@ async def _start_worker(
         raise FailedPrecondition(f"cannot start the volume copy process: {error}") from error
     async with worker:
         yield _Copier(worker, on_progress)
+
+
+@dataclass(frozen=True, slots=True)
+class DirectoryUser:
+    """A running or paused container that mounts a directory, whether dray's or not."""
+
+    container_id: str
+    name: str
+
+
+async def list_directory_users(
+    runtime: Runtime, directory: str, *, writers_only: bool
+) -> tuple[DirectoryUser, ...]:
+    """Return the containers that mount a directory, a part of it or an ancestor, sorted by name.
+
+    Ancestors of Docker volumes do not count, nor do system-wide mounts such as `/`.
+    """
+    data_root = (await runtime.info()).data_root
+    return await find_users(runtime, (directory,), data_root, writers_only=writers_only)
+
+
+async def find_users(
+    runtime: Runtime, directories: Sequence[str], data_root: str, *, writers_only: bool
+) -> tuple[DirectoryUser, ...]:
+    """Return the users of any of several directories; `data_root` is the engine's."""
+    containers = await runtime.list_mounts()
+    return await asyncio.to_thread(_select_users, containers, directories, data_root, writers_only)
+
+
+def _select_users(
+    containers: Sequence[ContainerMounts],
+    directories: Sequence[str],
+    data_root: str,
+    writers_only: bool,
+) -> tuple[DirectoryUser, ...]:
+    data_root = os.path.realpath(data_root)
+    directories = [os.path.realpath(directory) for directory in directories]
+    users = []
+    for container in containers:
+        paths = container.writable_paths + (() if writers_only else container.read_only_paths)
+        if any(
+            _gives_access(source, directory, data_root)
+            for source in map(os.path.realpath, paths)
+            for directory in directories
+        ):
+            users.append(DirectoryUser(container.container_id, container.name))
+    return tuple(users)
+
+
+def _gives_access(source: str, directory: str, data_root: str) -> bool:
+    if is_within(source, directory):
+        return True
+    is_system_wide = source in _SYSTEM_DIRECTORIES or is_within(data_root, source)
+    return is_within(directory, source) and not (is_system_wide or is_within(directory, data_root))

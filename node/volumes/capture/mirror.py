@@ -18,9 +18,13 @@ from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.node.volumes.capture.changes import PassStart, compute_signature, has_reliable_ctime
-from dray.node.volumes.capture.content import clone_file, supports_reflinks, write_differences
+from dray.node.volumes.capture.content import (
+    SpaceMonitor,
+    clone_file,
+    supports_reflinks,
+    write_differences,
+)
 from dray.node.volumes.capture.mounts import find_mount, is_within, read_mounts
-from dray.node.volumes.capture.space import SpaceMonitor
 from dray.node.volumes.tree import FileTree, is_portable_xattr, remove_tree, wrap_file_errors
 from dray.volume_archive.entries import FileEntry, FileKind
 

@@ -14,8 +14,6 @@ from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.utils.priority import wrap_as_helper
 from dray.utils.processes import Worker
 
-__all__ = ["FULL_HINT", "call", "find_program", "run_helper", "run_to_end"]
-
 FULL_HINT: Final = "free disk space on the node, raise its --pool-size, or remove volumes"
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -88,3 +86,18 @@ def _to_error(message: str) -> DrayError:
     if os.strerror(errno.ENOSPC) in message:
         return ResourceExhausted(message, hint=FULL_HINT)
     return FailedPrecondition(message)
+
+
+async def measure_directory(directory: str) -> int:
+    """Return the disk space that a directory's files take.
+
+    Raises:
+        FailedPrecondition: It cannot be read.
+    """
+    size = b""
+    with contextlib.suppress(FailedPrecondition):  # files vanish while a container runs
+        async with run_helper("du", "-s", "-B1", "--", directory, is_bulk=True) as process:
+            size = (await process.stdout.read()).partition(b"\t")[0]
+    if not size.isdigit():
+        raise FailedPrecondition(f"cannot measure the files in {directory}")
+    return int(size)

@@ -18,12 +18,11 @@ from dray.machine.disk_space import free_bytes_min
 from dray.node.runtime.interface import Runtime, Volume
 from dray.node.volumes.directories import new_staging_path, resolve_volume_directory
 from dray.node.volumes.pool import btrfs, records
-from dray.node.volumes.pool.blocking import call, run_to_end
+from dray.node.volumes.pool.blocking import call, measure_directory, run_to_end
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import Change, ChangeKind
 from dray.node.volumes.pool.replacement import ORPHAN_SUFFIX, Replacements
-from dray.node.volumes.pool.sizes import measure_directory
 from dray.node.volumes.transfers import copy_directory, remove_directory
 
 __all__ = ["Conversions"]
@@ -37,7 +36,6 @@ class Conversions:
     """Moves volumes into and out of a pool."""
 
     def __init__(self, pool: Pool, runtime: Runtime) -> None:
-        """Store the dependencies."""
         self._pool = pool
         self._runtime = runtime
         self._engine = EngineVolumes(pool, runtime)

@@ -21,7 +21,6 @@ class EngineVolumes:
     """The engine's side of a pool's volumes. It never touches the pool's data."""
 
     def __init__(self, pool: Pool, runtime: Runtime) -> None:
-        """Store the dependencies."""
         self._pool = pool
         self._runtime = runtime
 

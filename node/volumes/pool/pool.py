@@ -22,7 +22,8 @@ from typing import Final
 
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
-from dray.node.volumes.pool import btrfs, grower, growth, image
+from dray.node.volumes.pool import btrfs, grower, image
+from dray.node.volumes.pool import grower as growth
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
 
 __all__ = ["POOL_DIRECTORY", "Pool"]

@@ -33,7 +33,6 @@ class Replacements:
     """Changes the writable copies of an open pool."""
 
     def __init__(self, pool: Pool, runtime: Runtime) -> None:
-        """Store the dependencies."""
         self._pool = pool
         self._runtime = runtime
         self._engine = EngineVolumes(pool, runtime)

@@ -11,17 +11,15 @@ from typing import Any, Final
 
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.interface import RefusalKind, Refused
-from dray.node.volumes.pool.blocking import call
+from dray.node.runtime.interface import RefusalKind, Refused, Runtime
+from dray.node.volumes.pool import btrfs
+from dray.node.volumes.pool.blocking import call, measure_directory
 from dray.node.volumes.pool.changes import lock_volumes
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import list_changes
 from dray.node.volumes.pool.replacement import Replacements
-from dray.node.volumes.pool.sizes import measure_directory
 from dray.views import StorageAnswer
-
-__all__ = ["PoolRuntime"]
 
 SIZES_TIMEOUT_S: Final = 10.0  # for all pooled volumes; the others have no size then
 
@@ -91,3 +89,33 @@ class PoolRuntime(DockerRuntime):
         except DrayError as error:
             return Refused(RefusalKind.OTHER, error.message, retryable=error.retryable)
         return await super().remove_volume(name)
+
+
+async def find_pool(runtime: Runtime, name: str) -> Pool | None:
+    """Return the pool that holds a volume; None: it is a plain one, or a bind mount's path."""
+    if isinstance(runtime, PoolRuntime) and name[:1] != "/" and await runtime.is_pooled(name):
+        return runtime.pool
+    return None
+
+
+async def locate_scratch(runtime: Runtime, name: str, directory: str) -> str:
+    """Return the path beside which temporary copies of a volume go; they are not replicated."""
+    pool = await find_pool(runtime, name)
+    return directory if pool is None else str(pool.root / "scratch/copy")
+
+
+async def locate_disk(runtime: Runtime, name: str, directory: str) -> str:
+    """Return a directory of the file system whose loss takes a volume with it."""
+    if (pool := await find_pool(runtime, name)) is None:
+        return directory
+    return str(pool.directory if pool.is_in_file else pool.root)
+
+
+@contextlib.asynccontextmanager
+async def open_snapshot(pool: Pool, name: str) -> AsyncIterator[str]:
+    """Give a directory with a volume's files as they are now."""
+    await pool.ensure_space()
+    async with pool.stage() as staging:
+        path = staging / "backup"
+        await call(btrfs.create_snapshot, pool.get_subvolume(name), path, is_read_only=True)
+        yield str(path / "data")

@@ -6,27 +6,39 @@ counts once it has been renamed.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import errno
 import json
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Final
 
+from dray.clock import Clock
+from dray.cluster.replication import ReplicaAction, ReplicaCommand
 from dray.errors import FailedPrecondition, NotFound
+from dray.node.runtime.interface import Runtime
+from dray.node.volumes.capture import PauseRegistry
+from dray.node.volumes.capture.coordinator import locate_writers
+from dray.node.volumes.capture.freezer import start_freezer
 from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.blocking import call, run_helper
 from dray.node.volumes.pool.pool import Pool
 from dray.utils.atomic_files import write_file
 
-__all__ = ["SUBVOLUME", "SnapshotRecord", "Snapshots"]
-
 SUBVOLUME: Final = "subvolume"
 PIECE_BYTES_MAX: Final = 65_536
 SPACE_CHECK_INTERVAL_BYTES: Final = 8 * 1024**2
 _RECORD: Final = "record.json"
+
+PAUSE_TIMEOUT_S: Final = 5.0
+
+IDLE_TIMEOUT_S: Final = 15.0  # without a round, as without a leader; an election takes less
+TIMEOUT_S: Final = 90.0
+POLL_INTERVAL_S: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +63,6 @@ class Snapshots:
     """The snapshots of an open pool."""
 
     def __init__(self, pool: Pool) -> None:
-        """Store the pool."""
         self._pool = pool
 
     def get_directory(self, name: str) -> Path:
@@ -192,3 +203,109 @@ def _check_received(staging: Path) -> None:
     data = path / "data"
     if subvolume is None or not subvolume.is_received or data.is_symlink() or not data.is_dir():
         raise FailedPrecondition("the stream does not contain one complete snapshot of a volume")
+
+
+async def snapshot_together(
+    targets: Mapping[Path, Path], runtime: Runtime, pauses: PauseRegistry
+) -> float:
+    """Create a read-only snapshot of each subvolume at its target; return the pause in seconds.
+
+    Raises:
+        DrayError: The snapshots may be missing or inconsistent. No container is left paused.
+    """
+    if len(targets) == 1:
+        await _create_snapshots(targets)
+        return 0.0
+    directories = [str(subvolume / "data") for subvolume in targets]
+    data_root = (await runtime.info()).data_root
+    paused_s, problem = 0.0, ""
+    async with pauses.lock:
+        writers, cgroups = await locate_writers(runtime, pauses, directories, data_root)
+        if writers:
+            async with (
+                pauses.register(writers) as pause,
+                start_freezer(pause.record, PAUSE_TIMEOUT_S) as freezer,
+            ):
+                await call(btrfs.sync, next(iter(targets)))  # leaves little for the pause
+                is_frozen = False
+                with contextlib.suppress(TimeoutError):  # the guard is stopped or stuck
+                    async with asyncio.timeout(2 * PAUSE_TIMEOUT_S):
+                        is_frozen = await freezer.freeze(cgroups, pause.to_json())
+                if is_frozen:
+                    await _create_snapshots(targets)
+                report = await freezer.thaw()
+            paused_s = report.paused_s
+            if report.thawed_container:
+                problem = f"{report.thawed_container} exited or was resumed during the pause"
+            elif report.has_timed_out or not is_frozen:
+                problem = f"they did not finish within a pause of {PAUSE_TIMEOUT_S:g} s"
+        else:
+            await _create_snapshots(targets)
+        known = {(writer.container_id, writer.pid) for writer in writers}
+        for writer in (await locate_writers(runtime, pauses, directories, data_root))[0]:
+            if (writer.container_id, writer.pid) not in known:
+                problem = f"{writer.name} started meanwhile"
+    if problem:
+        raise FailedPrecondition(f"no consistent snapshots: {problem}", retryable=True)
+    return paused_s
+
+
+async def _create_snapshots(targets: Mapping[Path, Path]) -> None:
+    def create_all() -> None:
+        for source, target in targets.items():
+            btrfs.create_snapshot(source, target, is_read_only=True)
+
+    await call(create_all)
+
+
+# ---- last snapshots ------------------------------------------------------------------------------
+# Lets a host that shuts down wait until a replica has the final state of its volumes. The leader
+# repeats its rounds quickly for such a node. A round that names a snapshot as its parent proves
+# that the holder has stored that snapshot.
+
+
+class LastSnapshots:
+    """Follows the rounds of a node whose containers have stopped until the next boot."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._final_ids: dict[str, set[str]] = {}  # by volume, until a holder has one of them
+        self._in_progress: Counter[str] = Counter()
+        self._began_at_s = self._active_at_s = 0.0
+
+    def begin(self, names: Iterable[str]) -> None:
+        """Record that nothing writes to these volumes any more."""
+        self._final_ids = {name: set() for name in names}
+        self._began_at_s = self._active_at_s = self._clock.monotonic_s()
+
+    @contextlib.contextmanager
+    def observe(self, command: ReplicaCommand) -> Iterator[None]:
+        """Follow a command that the block executes."""
+        names = [volume.spec.name for volume in command.volumes]
+        if command.action is ReplicaAction.SNAPSHOT:
+            for name in self._final_ids.keys() & names:
+                self._final_ids[name].add(command.snapshot_id)
+        elif command.action is ReplicaAction.SEND:
+            for name in self._final_ids.keys() & names:
+                if command.parent_id in self._final_ids[name]:
+                    del self._final_ids[name]
+        else:
+            names = []
+        self._in_progress += Counter(names)
+        try:
+            yield
+        finally:
+            self._in_progress -= Counter(names)
+            if self._final_ids.keys() & names:
+                self._active_at_s = self._clock.monotonic_s()
+
+    async def wait(self) -> list[str]:
+        """Wait for the volumes' replicas, within the timeouts; return those that may be behind."""
+        while (
+            self._final_ids and (now_s := self._clock.monotonic_s()) < self._began_at_s + TIMEOUT_S
+        ):
+            is_busy = self._final_ids.keys() & self._in_progress.keys()
+            if not is_busy and now_s >= self._active_at_s + IDLE_TIMEOUT_S:
+                break
+            await self._clock.sleep(POLL_INTERVAL_S)
+        return sorted(self._final_ids)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from typing import Final, assert_never
 
@@ -36,19 +37,26 @@ from dray.node.volumes.pool.blocking import call
 from dray.node.volumes.pool.changes import lock_volumes
 from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import EngineVolumes
-from dray.node.volumes.pool.instant import snapshot_together
-from dray.node.volumes.pool.last_snapshots import LastSnapshots
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.replacement import Replacements
-from dray.node.volumes.pool.snapshots import SUBVOLUME, SnapshotRecord, Snapshots
-from dray.node.volumes.pool.validation import check_command, check_volume_name
+from dray.node.volumes.pool.snapshots import (
+    SUBVOLUME,
+    LastSnapshots,
+    SnapshotRecord,
+    Snapshots,
+    snapshot_together,
+)
 from dray.node.volumes.transfers import VolumeTransfers
-
-__all__ = ["ReplicaStore"]
 
 RECOVERY_RETRY_INTERVAL_S: Final = 5.0
 DEFAULT_SUFFIX: Final = "kept"
 _RELEASE_PREFIX: Final = "release-"  # of snapshots from before a deployment, which are not sent
+
+# Docker's characters. The lengths leave space for suffixes in a file name of 255 bytes.
+_NAME: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,238}")
+_SUFFIX: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,63}")
+_SNAPSHOT_ID: Final = re.compile(r"[a-z0-9-]{1,64}")
+_STREAMING: Final = (ReplicaAction.SEND, ReplicaAction.RECEIVE)
 
 
 class ReplicaStore:
@@ -447,3 +455,37 @@ class ReplicaStore:
 
 def _build_labels(volume: ReplicaVolume, cluster_id: ClusterId) -> dict[str, str]:
     return dict(build_volume_request(volume.spec, volume.project, cluster_id).labels)
+
+
+def check_volume_name(name: str) -> None:
+    """Raise `InvalidRequest` unless a volume of that name can be in the pool."""
+    _check(_NAME, name, "name of a replicated volume")
+
+
+def check_command(command: ReplicaCommand) -> None:
+    """Raise `InvalidRequest` if a command is malformed."""
+    action, names = command.action, [volume.spec.name for volume in command.volumes]
+    for name in (*names, *filter(None, [command.source])):
+        check_volume_name(name)
+    for snapshot_id in (
+        *filter(None, (command.snapshot_id, command.parent_id)),
+        *command.remove_ids,
+    ):
+        _check(_SNAPSHOT_ID, snapshot_id, "snapshot id")
+    if action in (*_STREAMING, ReplicaAction.SNAPSHOT, ReplicaAction.CLONE):
+        _check(_SNAPSHOT_ID, command.snapshot_id, "snapshot id")
+    if command.suffix:
+        _check(_SUFFIX, command.suffix, "suffix of a volume")
+    if len(set(names)) != len(names):
+        raise InvalidRequest(f"{action.name} names a volume twice")
+    if (action in _STREAMING or command.source) and len(names) != 1:
+        raise InvalidRequest(f"{action.name} needs exactly one volume")
+    if action is ReplicaAction.SNAPSHOT and not names:
+        raise InvalidRequest("SNAPSHOT needs a volume")
+    if action is ReplicaAction.CLONE and not all(volume.lineage for volume in command.volumes):
+        raise InvalidRequest("CLONE needs the lineage of each volume")
+
+
+def _check(pattern: re.Pattern[str], text: str, kind: str) -> None:
+    if not pattern.fullmatch(text):
+        raise InvalidRequest(f"{text[:80]!r} is not a valid {kind}")

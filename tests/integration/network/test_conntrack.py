@@ -11,9 +11,9 @@ import pytest
 
 from dray.errors import Unavailable
 from dray.machine.tools import run_tool
-from dray.node.network.core.tracked_flows import ConntrackFilter
-from dray.node.network.linux import conntrack
-from dray.node.network.linux.conntrack import delete_flows
+from dray.node.network.core.netlink import ConntrackFilter
+from dray.node.network.linux import firewall
+from dray.node.network.linux.firewall import delete_flows
 from tests.lab.inside import CLONE_NEWNET, unshare
 
 # 127.0.0.9 stands for 127.0.0.3 as a service's address does; connections to port 99 have a zone.
@@ -98,7 +98,7 @@ def test_thousands_go_also_if_they_end_meanwhile(
 
 def test_a_kernel_that_refuses(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
     """It answers so without the module."""
-    monkeypatch.setattr(conntrack, "CT_DUMP_MESSAGE", 0x1FF)
+    monkeypatch.setattr(firewall, "CT_DUMP_MESSAGE", 0x1FF)
 
     def do() -> None:
         with pytest.raises(Unavailable, match="nf_conntrack_netlink"):

@@ -19,8 +19,8 @@ import pytest
 
 from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.tools import CommandFailed
+from dray.node.network.core.check_triggers import BRIDGE_JOIN_TIMEOUT_S
 from dray.node.network.core.table.state import NftEntry, NftTableState
-from dray.node.network.core.unbridged_links import BRIDGE_JOIN_TIMEOUT_S
 from dray.node.network.linux import nft
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.kernel_events import NetworkWatcher

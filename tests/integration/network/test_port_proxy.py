@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dray.model import UNPUBLISHED
-from dray.node.network.core.port_proxy import derive_proxy_target
+from dray.node.network.core.ipam import derive_proxy_target
 from dray.node.network.ipv6.proxy import PortProxyClient, stop_port_proxy
 from dray.node.network.ipv6.proxy_child import derive_source_address
 from dray.node.network.linux.port_claims import PortClaim

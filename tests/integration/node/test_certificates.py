@@ -36,10 +36,13 @@ from dray.errors import PermissionDenied, Unavailable
 from dray.model import ClusterRecord, GossipKey, StoreRevision
 from dray.names import NodeId, RandomIds, SchedulerId, id_bytes, id_text
 from dray.node.agent.disk.disk_format import unpack_identity
-from dray.node.certificate.doctor import find_certificate_problems
 from dray.node.certificate.files import CertificateStore
-from dray.node.certificate.renewal import CertificateRenewer
-from dray.node.certificate.scheduler_client import SchedulerCertificateClient, probe_schedulers
+from dray.node.certificate.renewal import (
+    CertificateRenewer,
+    SchedulerCertificateClient,
+    probe_schedulers,
+)
+from dray.node.commands.doctor import find_certificate_problems
 from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
 from dray.scheduler.api.managers import ManagerService

@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from dray.node.gossip.io.echoes import EchoSocket
+from dray.node.gossip.io.sockets import EchoSocket
 from tests.lab.wait import wait_for
 
 

@@ -28,7 +28,7 @@ from dray.node.gossip.core.swim import SwimCore
 from dray.node.gossip.core.wire.encryption import GossipCipher
 from dray.node.gossip.io import sockets
 from dray.node.gossip.io.driver import GossipIoDriver
-from dray.node.gossip.io.echoes import EchoSocket
+from dray.node.gossip.io.sockets import EchoSocket
 from tests.lab.ports import free_port
 from tests.lab.wait import until
 from tests.simulation.gossip.cluster import CLUSTER_ID, node_id_of

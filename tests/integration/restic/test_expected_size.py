@@ -3,7 +3,7 @@
 import os
 
 from dray.cluster.backup_jobs import BackupSource
-from dray.node.features.volumes.backups.sizes import find_expected_bytes, measure_directory
+from dray.node.features.volumes.backups.save import find_expected_bytes, measure_directory
 from tests.restic_targets import create_repository, open_repository, run
 
 

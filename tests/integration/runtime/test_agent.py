@@ -27,7 +27,7 @@ from dray.model import (
 from dray.node.agent.agent import Agent
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.docker.core.added_labels import labelled_volume_name
+from dray.node.runtime.docker.core.storage import labelled_volume_name
 from dray.node.runtime.interface import ContainerNetwork
 from tests.lab import BUSYBOX, Host
 from tests.lab.images import Image, image_archive

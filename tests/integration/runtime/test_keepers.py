@@ -11,7 +11,7 @@ import pytest
 from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition
 from dray.model import Mount, MountKind
-from dray.node.runtime.docker.keepers import VolumeKeepers
+from dray.node.runtime.docker.storage import VolumeKeepers
 from dray.node.runtime.interface import VolumeRequest
 from dray.node.system.signals import ChangeSignal
 from dray.node.volumes.keeping import VolumeKeeping

@@ -13,12 +13,11 @@ import pytest
 
 from dray.cluster.backup_jobs import BackupSource, VolumeBackupJob
 from dray.errors import FailedPrecondition, NotFound
-from dray.node.features.volumes.backups.context import JobContext
+from dray.node.commands.cleanup import release_pool
+from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
 from dray.node.features.volumes.backups.save import back_up_volumes
-from dray.node.features.volumes.backups.scratch import ScratchDirectories
 from dray.node.runtime.interface import Refused
 from dray.node.volumes.pool import conversion, records, replacement
-from dray.node.volumes.pool.departure import release_pool
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
 from dray.views import TransferProgress, VolumeTarget
 from tests.contract.runtime.rig import DockerRig, Program, running

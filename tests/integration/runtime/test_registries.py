@@ -13,7 +13,7 @@ import pytest
 from dray.images import registry_of
 from dray.model import ImageOptions
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.docker.logins import read_node_login
+from dray.node.runtime.docker.pull import read_node_login
 from dray.node.runtime.interface import PullResult, RefusalKind, Refused, RegistryCredentials
 from dray.node.runtime.project_images import ProjectImages
 from dray.views import ImageLookup

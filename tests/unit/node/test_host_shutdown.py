@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node.system.host_shutdown import HostShutdownKind, parse_shutdown_job
+from dray.node.daemon.shutdown import HostShutdownKind, parse_shutdown_job
 
 REBOOT = """\
 1217 dray-node.service     stop    running

@@ -6,7 +6,7 @@ import pytest
 
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaVolume
 from dray.model import VolumeSpec
-from dray.node.volumes.pool.last_snapshots import IDLE_TIMEOUT_S, TIMEOUT_S, LastSnapshots
+from dray.node.volumes.pool.snapshots import IDLE_TIMEOUT_S, TIMEOUT_S, LastSnapshots
 
 
 class SteppedClock:

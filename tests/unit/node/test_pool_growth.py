@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.node.volumes.pool import growth
-from dray.node.volumes.pool.growth import Space, find_size_limit, plan_size
+from dray.node.volumes.pool import grower
+from dray.node.volumes.pool.grower import Space, find_size_limit, plan_size
 
 MIB, GIB = 1024**2, 1024**3
 
@@ -39,6 +39,6 @@ def test_planned_size(space: Space, data_bytes: int, size_bytes: int) -> None:
 def test_size_limit(tmp_path, monkeypatch, total_gib, free_gib, setting_gib, limit_gib) -> None:
     """A large disk that is mostly used still has space for the pool, and is never filled."""
     disk = SimpleNamespace(total=total_gib * GIB, free=free_gib * GIB)
-    monkeypatch.setattr(growth.shutil, "disk_usage", lambda _: disk)
+    monkeypatch.setattr(grower.shutil, "disk_usage", lambda _: disk)
     (file := tmp_path / "pool.img").touch()
     assert find_size_limit(file, setting_gib and setting_gib * GIB) == limit_gib * GIB

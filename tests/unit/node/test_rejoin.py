@@ -7,7 +7,7 @@ import pytest
 from dray.addresses import HostPort
 from dray.cli.commands import join
 from dray.cluster.node_messages import Rejoin
-from dray.node.features.identity.rejoin import build_join_command
+from dray.node.features.identity.feature import build_join_command
 
 TOKEN = "DRAY-1-SECRET"
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.node.features.volumes.spool import MEMORY_BYTES_MAX, spool_chunks
+from dray.node.features.volumes.feature import MEMORY_BYTES_MAX, spool_chunks
 
 CHUNKS = [os.urandom(MEMORY_BYTES_MAX // 2) for _ in range(6)]
 

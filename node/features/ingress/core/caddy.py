@@ -19,23 +19,21 @@ from dray.cluster.node_messages import IngressCertificate, IngressConfig, Ingres
 from dray.model import IngressRoute, IngressScheme
 from dray.names import dns_label
 from dray.node.dns.core.names import TASKS_LABEL, ZONE_NAME
-from dray.node.features.ingress.core.forwarding import (
-    CLIENT_SCHEME,
-    FORWARDED_HEADERS,
-    MATCH_CLIENT_USES_HTTPS,
-    build_client_routes,
-    build_server_options,
-)
 from dray.node.features.ingress.core.requests import (
     SAMPLE_EVERY_NTH,
     SAMPLING_THRESHOLD_PER_S,
     route_log_tag,
 )
 from dray.node.features.ingress.core.upstreams import (
+    CLIENT_SCHEME,
+    FORWARDED_HEADERS,
+    MATCH_CLIENT_USES_HTTPS,
     Json,
     ProxySettings,
     Upstream,
+    build_client_routes,
     build_proxy_handler,
+    build_server_options,
 )
 
 __all__ = [

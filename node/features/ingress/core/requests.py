@@ -68,7 +68,6 @@ class RequestCounter:
     """The counts of one node."""
 
     def __init__(self) -> None:
-        """Start at zero."""
         self._counts_by_route_and_task: dict[_CounterKey, RouteRequests] = {}
         self._partial_line = b""
         self._sampling_windows_by_level: dict[str, tuple[float, int]] = {}  # (start, line count)

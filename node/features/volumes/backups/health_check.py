@@ -32,7 +32,7 @@ from dray.node.features.volumes.backups.core.trial_container import (
     plan_trial_check,
     split_restored_mounts,
 )
-from dray.node.runtime.core.output_tail import OUTPUT_BYTES_MAX, format_output_tail
+from dray.node.runtime.core.exits import OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.interface import Container, ContainerState, LogQuery, Refused, Runtime
 from dray.units import format_duration
 

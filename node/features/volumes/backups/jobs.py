@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
+import shutil
+import stat
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
@@ -21,24 +25,29 @@ from dray.cluster.backup_jobs import (
     VolumeRestoreJob,
 )
 from dray.daemon.log import Logger
-from dray.errors import DrayError, Unimplemented
+from dray.errors import DrayError, FailedPrecondition, NotFound
+from dray.machine.disk_space import free_bytes_min
 from dray.node.agent.agent import Agent
-from dray.node.features.volumes.backups.context import JobContext
-from dray.node.features.volumes.backups.health_check import remove_leftover_containers
-from dray.node.features.volumes.backups.restore import restore_volume, verify_backups
+from dray.node.features.volumes.backups.context import JobContext, ScratchDirectories
+from dray.node.features.volumes.backups.health_check import (
+    check_restored_data,
+    remove_leftover_containers,
+)
 from dray.node.features.volumes.backups.save import back_up_volumes
-from dray.node.features.volumes.backups.scratch import ScratchDirectories
 from dray.node.runtime.interface import Runtime
+from dray.node.session.relays import make_unsupported_error
+from dray.node.volumes.pool.runtime import locate_scratch
+from dray.node.volumes.staging import sync_file_system
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.restic.location import parse_location
 from dray.restic.repository import Repository, RepositoryAccess
 from dray.views import TransferProgress
 
-__all__ = ["BackupJobs"]
-
 PROGRESS_INTERVAL_S: Final = 1.0
 SNAPSHOTS_PER_REPORT_MAX: Final = 1_000
 _CLEANUP_RETRY_INTERVAL_S: Final = 10.0
+
+_SPACE_POLL_INTERVAL_S: Final = 0.2
 
 
 class BackupJobs:
@@ -138,9 +147,7 @@ async def _dispatch(context: JobContext, job: BackupJob, archive: AsyncIterator[
             if expiry.frees_space:
                 await repository.prune()
         case _:
-            raise Unimplemented(
-                "this node's version of dray does not support this request", hint="upgrade the node"
-            )
+            raise make_unsupported_error()
 
 
 async def _list_snapshots(context: JobContext, query: SnapshotQuery) -> None:
@@ -165,3 +172,81 @@ async def _store_file(
     warning = await context.describe_shared_disk(str(context.agent.data_directory))
     saved = SavedSnapshot(job.name, snapshot, summary.added_bytes, warning=warning)
     await context.send(BackupReport(saved=saved))
+
+
+async def restore_volume(context: JobContext, job: VolumeRestoreJob) -> None:
+    """Replace a volume or directory by a snapshot, once that is complete on disk.
+
+    Raises:
+        DrayError: The volume is as it was, unless the message says otherwise.
+    """
+
+    async def fill(directory: str, staging: str) -> None:
+        async with context.scratch.create(directory) as parent:
+            restored = await _download(context, job.snapshot_id, parent)
+            context.begin_step("writing to disk")
+            try:
+                await asyncio.to_thread(_move_and_flush, restored, staging)
+            except OSError as error:
+                raise FailedPrecondition(f"cannot write {staging}: {error.strerror}") from error
+
+    cluster_id = context.agent.cluster_id
+    assert cluster_id is not None
+    await context.volumes.replace_data(job.volume, cluster_id, fill)
+
+
+async def verify_backups(context: JobContext, job: VerificationJob) -> str:
+    """Restore snapshots beside their volumes, and return what the health check has proven.
+
+    Raises:
+        DrayError: They cannot be restored, or the service does not become healthy on them.
+    """
+    async with contextlib.AsyncExitStack() as stack:
+        directories = {}
+        for source in job.sources:
+            near = ""
+            with contextlib.suppress(NotFound):
+                near = await context.volumes.locate_data("", source.name)
+                near = await locate_scratch(context.runtime, source.name, near)
+            parent = await stack.enter_async_context(context.scratch.create(near))
+            directories[source.name] = await _download(context, source.snapshot_id, parent)
+        context.begin_step("running the health check")
+        return await check_restored_data(
+            context.agent,
+            context.runtime,
+            context.clock,
+            task_id=job.task_id,
+            directories=directories,
+        )
+
+
+async def _download(context: JobContext, snapshot_id: str, parent: str) -> str:
+    """Restore a snapshot, but stop before the disk is full: running services may write to it."""
+    on_progress = context.begin_step("downloading")
+    work = asyncio.create_task(
+        context.repository.restore(snapshot_id, parent, on_progress=on_progress), name="restore"
+    )
+    try:
+        while not (await asyncio.wait({work}, timeout=_SPACE_POLL_INTERVAL_S))[0]:
+            disk = await asyncio.to_thread(shutil.disk_usage, parent)
+            if disk.free < free_bytes_min(disk.total):
+                raise FailedPrecondition(
+                    f"{context.node_name} has too little disk space for the backup",
+                    hint=f"free space in {os.path.dirname(parent)}, or use another node",
+                )
+        restored = work.result()
+    finally:
+        work.cancel()
+        await asyncio.wait({work})
+    if not stat.S_ISDIR((await asyncio.to_thread(os.lstat, restored)).st_mode):
+        raise FailedPrecondition(f"backup {snapshot_id[:8]} does not contain a directory")
+    return restored
+
+
+def _move_and_flush(restored: str, staging: str) -> None:
+    os.rename(restored, staging)
+    descriptor = os.open(staging, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        sync_file_system(descriptor)
+    finally:
+        os.close(descriptor)

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import AsyncIterator, Mapping, Sequence
+import stat
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -17,18 +18,18 @@ from dray.cluster.backup_jobs import (
     StoredSnapshot,
     VolumeBackupJob,
 )
-from dray.cluster.backup_sizes import describe_shrinkage
-from dray.cluster.backup_tags import format_size_tag, format_tags, parse_tags
+from dray.cluster.backup_sizes import describe_shrinkage, select_references
+from dray.cluster.backup_tags import format_size_tag, format_tags, parse_number, parse_tags
 from dray.errors import DrayError, FailedPrecondition, NotFound
-from dray.node.agent.tasks.hooks import execute_hook
+from dray.node.agent.tasks.lifecycle import execute_hook
 from dray.node.features.volumes.backups.context import JobContext
-from dray.node.features.volumes.backups.sizes import find_expected_bytes, measure_directory
 from dray.node.volumes.capture import CaptureSource, capture_directories
-from dray.node.volumes.pool.backups import find_pool, locate_disk, locate_scratch, open_snapshot
-
-__all__ = ["back_up_volumes"]
+from dray.node.volumes.pool.runtime import find_pool, locate_disk, locate_scratch, open_snapshot
+from dray.restic.repository import Repository, Snapshot
 
 _CANCELLED_HOOKS_TIMEOUT_S: Final = 10.0  # the daemon may be stopping
+
+_STAT_BLOCK_BYTES = 512
 
 
 async def back_up_volumes(context: JobContext, job: VolumeBackupJob) -> None:
@@ -179,3 +180,44 @@ async def _run_hooks(context: JobContext, name: str, hooks: Sequence[BackupHook]
             failure = f"did not finish within {hook.timeout_s:g} s, and may still run"
         if failure:
             raise FailedPrecondition(f"the {name} hook {failure}")
+
+
+async def find_expected_bytes(
+    repository: Repository,
+    snapshots: Iterable[Snapshot],
+    source: BackupSource,
+    instance_ids: Sequence[str],
+) -> int:
+    """Return the size of the largest recent good backup of a source; 0: there is none."""
+    stored = (
+        StoredSnapshot(item.snapshot_id, item.unix_s, item.host, item.tags) for item in snapshots
+    )
+    expected_bytes = 0
+    for reference in select_references(stored, parse_tags(source.tags), instance_ids):
+        size_bytes = parse_number(parse_tags(reference.tags), "size")
+        if size_bytes is None:  # earlier releases did not always record it
+            with contextlib.suppress(DrayError):  # a damaged backup must not prevent new ones
+                size_bytes = await repository.measure(reference.snapshot_id)
+        expected_bytes = max(expected_bytes, size_bytes or 0)
+    return expected_bytes
+
+
+def measure_directory(directory: str) -> int:
+    """Return the size of a tree's files, without holes, and with hard links counted once."""
+    size_bytes, linked, pending = 0, set(), [directory]
+    while pending:
+        # Files may vanish meanwhile, and restic reports those that cannot be read.
+        with contextlib.suppress(OSError), os.scandir(pending.pop()) as entries:
+            for entry in entries:
+                with contextlib.suppress(OSError):
+                    status = entry.stat(follow_symlinks=False)
+                    inode = (status.st_dev, status.st_ino)
+                    if stat.S_ISDIR(status.st_mode):
+                        pending.append(entry.path)
+                    elif stat.S_ISREG(status.st_mode) and inode not in linked:
+                        # At least a block: some file systems keep a small file in its inode.
+                        used_bytes = max(status.st_blocks, 1) * _STAT_BLOCK_BYTES
+                        size_bytes += min(status.st_size, used_bytes)
+                        if status.st_nlink > 1:
+                            linked.add(inode)
+    return size_bytes

@@ -21,7 +21,7 @@ from dray.cluster.backup_jobs import TunnelData
 from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import FailedPrecondition
 from dray.node.features.volumes.backups import bridge
-from dray.node.runtime.core.output_tail import format_output_tail
+from dray.node.runtime.core.exits import format_output_tail
 from dray.utils.priority import wrap_as_helper
 from dray.utils.processes import Worker
 

@@ -53,9 +53,8 @@ class RestartFactRetainer:
     def __init__(self, first: FactView) -> None:
         """Start from a view, with nothing carried over."""
         self._last_view = first
-        self._retained_facts: dict[
-            FactKey, _RetainedFact
-        ] = {}  # replaced, never changed: views share it
+        # Replaced, never changed: views share it.
+        self._retained_facts: dict[FactKey, _RetainedFact] = {}
         self._retained_services: _RetainedByService = {}
         self._expiry_count = 0
         self._last_expiry_sequence = 0

@@ -66,9 +66,8 @@ _PUBLISH_MODES_BY_VALUE: Final = {mode.value: mode for mode in PublishMode}
 _HEALTH_BY_VALUE: Final = {health.value: health for health in Health}
 _AFFINITY_FLAG: Final = 0x01
 _STATIC_ADDRESSES_FLAG: Final = 0x02
-_TRAFFIC_SHARES_FLAG: Final = (
-    0x04  # older releases cannot read it: the leader begins no canary update
-)
+# Older releases cannot read it: the leader begins no canary update.
+_TRAFFIC_SHARES_FLAG: Final = 0x04
 _HEALTH_MASK: Final = 0x07
 _DRAINING_FLAG: Final = 0x08
 _HAS_IPV4_FLAG: Final = 0x10
@@ -83,6 +82,9 @@ _ENCODED_TRAFFIC_SHARE_MAX: Final = 101  # per cent, plus one
 _EndpointGroupKey = tuple[
     tuple[EndpointPort, ...], tuple[str, ...], tuple[tuple[str, str], ...], Epoch, int | None
 ]
+
+ZONE_FACT_NAME: Final = "node:zone"  # its value is the node's label `zone`
+_PREFERENCE_PREFIX: Final = "near:"  # no longer than "service:", so that the name fits too
 
 
 def service_fact_name(service: ServiceKey) -> str:
@@ -377,3 +379,22 @@ def _decode_endpoint(group: _EndpointGroup, head: bytes, ipv4: bytes, ipv6: byte
         aliases,
         share,
     )
+
+
+# ---- zones ---------------------------------------------------------------------------------------
+# Names the facts with which a service prefers the endpoints in the caller's zone. They are separate
+# from the service's own fact, which older releases reject if it has an unknown flag. Those pass
+# these facts on, and balance over all zones.
+
+
+def preference_fact_name(service: ServiceKey) -> str:
+    """Return the name of the fact whose presence marks a node's endpoints of a service."""
+    return f"{_PREFERENCE_PREFIX}{service.project}/{service.service}"
+
+
+def parse_preference_fact_name(name: str) -> ServiceKey | None:
+    """Return the service that a preference is about, or None for any other fact."""
+    if not name.startswith(_PREFERENCE_PREFIX):
+        return None
+    project, _, service = name.removeprefix(_PREFERENCE_PREFIX).partition("/")
+    return ServiceKey(project, service)

@@ -43,12 +43,10 @@ from dray.names import NodeId, id_bytes
 from dray.node.core.usable_endpoints import is_ready, keeps_ready_endpoints
 from dray.node.gossip.core.facts.packing import (
     FACT_VALUE_BYTES_MAX,
-    decode_service_facts,
-    parse_service_fact_name,
-)
-from dray.node.gossip.core.facts.zones import (
     ZONE_FACT_NAME,
+    decode_service_facts,
     parse_preference_fact_name,
+    parse_service_fact_name,
     preference_fact_name,
 )
 from dray.node.gossip.core.wire.binary import CODEC_CACHE_SIZE, MalformedData

@@ -46,9 +46,8 @@ class MemberList:
         self._rng = rng
         self._present_node_ids: list[NodeId] = []  # alive, suspect or stalled; sorted
         self._departure_times_s: dict[NodeId, float] = {}  # dead and left, oldest first
-        self._present_count_by_address: dict[
-            tuple[str, int], int
-        ] = {}  # of those present: how many have it
+        # How many present members have each address.
+        self._present_count_by_address: dict[tuple[str, int], int] = {}
         self._forgotten_node_ids: list[NodeId] = []
 
     @property

@@ -23,9 +23,7 @@ from typing import Final
 from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
 from dray.node.gossip.core.interface import EvidenceChanged, GossipAddress, StartTcpProbe
-from dray.node.gossip.core.members.contacts import ContactTracker
-from dray.node.gossip.core.members.evidence import ProbeResultLog
-from dray.node.gossip.core.members.local_health import LocalHealth
+from dray.node.gossip.core.members.observations import ContactTracker, LocalHealth, ProbeResultLog
 from dray.node.gossip.core.protocol.outbox import Outbox, gossip_address_of
 from dray.node.gossip.core.protocol.suspicion import SuspicionTracker
 from dray.node.gossip.core.wire.messages import Ack, Nack, Ping, PingRequest, WrongTarget
@@ -45,9 +43,8 @@ PROBE_PERIOD_TIMER: Final = "probe"
 PROBE_TIMEOUT_TIMER: Final = "ask"
 PROBE_VERDICT_TIMER: Final = "verdict"
 NACK_TIMER: Final = "nack"
-RELAYED_PINGS_MAX: Final = (
-    256  # unanswered pings on behalf of others; beyond it the oldest is dropped
-)
+# Unanswered pings on behalf of others; beyond it the oldest is dropped.
+RELAYED_PINGS_MAX: Final = 256
 CONCURRENT_PROBES_MAX: Final = 64  # under way at one time
 RECOVERY_PROBES_MAX: Final = 32  # per period, of members that are alive again
 DIRECT_FAILURES_MIN: Final = 3  # a quarter of the datagrams may be lost: 8 % of the probes, each

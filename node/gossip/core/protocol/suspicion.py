@@ -25,9 +25,7 @@ from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
 from dray.node.gossip.core.config import SwimParameters
 from dray.node.gossip.core.interface import EvidenceChanged, MemberChanged, StartTcpProbe
-from dray.node.gossip.core.members.contacts import ContactTracker
-from dray.node.gossip.core.members.evidence import ProbeResultLog
-from dray.node.gossip.core.members.local_health import LocalHealth
+from dray.node.gossip.core.members.observations import ContactTracker, LocalHealth, ProbeResultLog
 from dray.node.gossip.core.members.roster import MemberChange
 from dray.node.gossip.core.protocol.outbox import Outbox, gossip_address_of
 from dray.node.gossip.core.wire.datagrams import encode_rumour
@@ -58,9 +56,8 @@ ACCUSERS_MAX: Final = 16  # counted of one suspicion
 TCP_RESULT_MAX_AGE_S: Final = 2.5  # how long a TCP probe result stands in for a missing one
 TCP_REPROBE_AFTER_S: Final = 1.0  # an older TCP probe result is refreshed
 STALLED_FAILED_CHECKS_MAX: Final = 2  # of a stalled member's host; then it is declared dead
-STALL_REPORT_INTERVAL_S: Final = (
-    4.0  # interval at which a witness reports that a stalled member is heard
-)
+# Interval at which a witness reports that a stalled member is heard.
+STALL_REPORT_INTERVAL_S: Final = 4.0
 # Nodes that are not witnesses rarely hear from a stalled member, so they wait this much longer.
 NON_WITNESS_STALL_FACTOR: Final = 4.0
 
@@ -275,9 +272,8 @@ class SuspicionTracker:
             and suspicion is not None
             and now_s - suspicion.tcp_probed_at_s < TCP_RESULT_MAX_AGE_S
         ):
-            result = (
-                suspicion.tcp_probe_result
-            )  # its kernel has been asked, and answers later than a verdict
+            # Its kernel has been asked, and answers later than a verdict.
+            result = suspicion.tcp_probe_result
         self.record_probe_result(member, result or ReachKind.SILENT, now_s)
         if member.state is MemberState.ALIVE:
             self._counters.suspicions += 1

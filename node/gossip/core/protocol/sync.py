@@ -30,17 +30,17 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from dray.model import Member, MemberState
+from dray.model import Fact, FactKey, FactVersion, Member, MemberState
 from dray.names import NodeId
-from dray.node.gossip.core.broadcast_queue import pack_items
-from dray.node.gossip.core.facts.fragments import fragment_fact
 from dray.node.gossip.core.facts.store import FactStore, digest_bucket_of, fact_name_hash
 from dray.node.gossip.core.interface import GossipAddress, OpenStream, Rng
-from dray.node.gossip.core.protocol.outbox import Outbox
-from dray.node.gossip.core.wire.datagrams import encode_rumour
+from dray.node.gossip.core.protocol.outbox import Outbox, pack_items
+from dray.node.gossip.core.wire.datagrams import encode_fact_fragment, encode_rumour
 from dray.node.gossip.core.wire.messages import (
     DIGEST_BUCKET_COUNT,
+    FRAGMENT_BYTES_MAX,
     PULL_ENTRIES_MAX,
+    FactFragment,
     FactRange,
     MemberEntry,
     Message,
@@ -55,18 +55,6 @@ from dray.node.gossip.core.wire.messages import (
 )
 from dray.node.gossip.core.wire.rumours import Rumour, is_present, rumour_from_member
 
-__all__ = [
-    "PULL_CHUNK_BYTES",
-    "PULL_TIMER",
-    "AntiEntropy",
-    "SyncReply",
-    "build_pull_request",
-    "respond_to_bucket_digests",
-    "respond_to_fact_list",
-    "respond_to_member_list",
-    "respond_to_pull",
-]
-
 PULL_TIMER: Final = "pull"
 REPLY_DATAGRAMS_MAX: Final = 16  # sent in answer to one datagram of a sync; the rest waits
 PULL_THRESHOLD_BYTES: Final = 8_192  # more than this goes by stream
@@ -79,6 +67,8 @@ LIST_CAPACITY_BYTES: Final = 980
 FACT_ENTRY_BYTES_MAX: Final = 18
 HASH_MAX: Final = 2**64 - 1
 PULL_CHUNK_BYTES: Final = 65_536  # a chunk of a pull ends with the node that fills it: below 110 kB
+
+PARTIAL_FACTS_MAX: Final = 64  # facts in reassembly; beyond it the oldest is dropped
 
 
 @dataclass(slots=True)
@@ -118,9 +108,8 @@ class AntiEntropy:
             is_back or now_s - self._digests_matched_at_s > self._parameters.sync_after_mismatch_s
         )
         period_s = self._parameters.sync_period_s
-        if (
-            len(self._outbox.broadcast_queue) and not is_back
-        ):  # news is on its way: most of it will arrive
+        # News is on its way: most of it will arrive.
+        if len(self._outbox.broadcast_queue) and not is_back:
             period_s = max(period_s, self._parameters.sync_period_while_busy_s)
         if is_persistent and now_s - self._last_sync_at_s >= period_s:
             self._last_sync_at_s = now_s
@@ -430,3 +419,56 @@ def _split_ranges(
         end = high if is_last else part[-1][0]
         yield FactRange(node_id, life, low, end, tuple(part))
         low = end + 1
+
+
+def fragment_fact(fact: Fact) -> list[bytes]:
+    """Encode a fact as datagram items: one, or several fragments if it is large."""
+    if fact.value is None:
+        return [encode_fact_fragment(FactFragment(fact.key, fact.version, 0, 1, None))]
+    starts = range(0, max(1, len(fact.value)), FRAGMENT_BYTES_MAX)
+    return [
+        encode_fact_fragment(
+            FactFragment(
+                fact.key,
+                fact.version,
+                index,
+                len(starts),
+                fact.value[start : start + FRAGMENT_BYTES_MAX],
+            )
+        )
+        for index, start in enumerate(starts)
+    ]
+
+
+class FactReassembler:
+    """The reassembly buffer for fragmented facts."""
+
+    def __init__(self) -> None:
+        self._partial_facts: dict[FactKey, tuple[FactVersion, int, dict[int, bytes]]] = {}
+
+    def __len__(self) -> int:
+        return len(self._partial_facts)
+
+    def add(self, piece: FactFragment) -> Fact | None:
+        """Take a piece; return the fact when it completes it.
+
+        A piece of a newer version discards the pieces of an older one.
+        """
+        if piece.data is None or piece.count == 1:
+            self._partial_facts.pop(piece.key, None)
+            return Fact(piece.key, piece.version, piece.data)
+        partial = self._partial_facts.get(piece.key)
+        if partial is not None and partial[0] > piece.version:
+            return None
+        if partial is None or partial[:2] != (piece.version, piece.count):
+            self._partial_facts.pop(piece.key, None)
+            if len(self._partial_facts) >= PARTIAL_FACTS_MAX:
+                del self._partial_facts[next(iter(self._partial_facts))]
+            partial = (piece.version, piece.count, {})
+            self._partial_facts[piece.key] = partial
+        parts = partial[2]
+        parts[piece.index] = piece.data
+        if len(parts) < piece.count:
+            return None
+        del self._partial_facts[piece.key]
+        return Fact(piece.key, piece.version, b"".join(parts[i] for i in range(piece.count)))

@@ -53,15 +53,13 @@ KEYRING_KEYS_MAX: Final = 8  # of one keyring: two during a rotation, and room f
 KEY_BYTES: Final = 32
 KEY_ID_MAX: Final = 255
 SALT_BYTES: Final = 4
-TRACKED_SENDERS_MAX: Final = (
-    4_096  # whose counters and ciphers are remembered; the longest silent go first
-)
+# Senders whose counters and ciphers are remembered; the longest silent go first.
+TRACKED_SENDERS_MAX: Final = 4_096
 REPLAY_WINDOW: Final = 1_024  # datagrams that may overtake one another
 
 _ENCRYPTED_FORMAT_BYTE: Final = 0xD2
-_CIPHERTEXT_PREFIX: Final = struct.Struct(
-    ">BBQ4s"
-)  # key id, sender's primary key id, counter, salt
+# Key id, sender's primary key id, counter, salt.
+_CIPHERTEXT_PREFIX: Final = struct.Struct(">BBQ4s")
 _KEY_IDS_BYTES: Final = 2
 _AUTH_TAG_BYTES: Final = 16
 ENCRYPTION_OVERHEAD_BYTES: Final = _CIPHERTEXT_PREFIX.size + _AUTH_TAG_BYTES

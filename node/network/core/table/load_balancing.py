@@ -31,7 +31,7 @@ from dray.node.core.usable_endpoints import (
     repeat_by_weight,
     select_endpoints,
 )
-from dray.node.network.core.port_proxy import derive_proxy_target
+from dray.node.network.core.ipam import derive_proxy_target
 from dray.node.network.core.table.ruleset import (
     AFFINITY_BUCKETS,
     BACKENDS_MAX,
@@ -55,10 +55,11 @@ __all__ = [
     "service_match_entries",
 ]
 
+# SCTP is not balanced.
 NFT_PROTOCOL_NAMES: Final = {
     PortProtocol.TCP: "tcp",
     PortProtocol.UDP: "udp",
-}  # SCTP is not balanced
+}
 
 
 @dataclass(frozen=True, slots=True, order=True)

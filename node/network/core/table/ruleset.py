@@ -29,8 +29,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dray.cluster.ports import TUNNEL_PORT
-from dray.node.network.core.ipam import gateway_address_of
-from dray.node.network.core.port_proxy import PROXY_TARGET_RANGE
+from dray.node.network.core.ipam import PROXY_TARGET_RANGE, gateway_address_of
 
 __all__ = [
     "AFFINITY_BUCKETS",
@@ -66,9 +65,8 @@ BASE_CHAINS: Final = frozenset(
 )  # fmt: skip
 BACKENDS_MAX: Final = 1_024  # balanced endpoints of one service
 AFFINITY_BUCKETS: Final = 64  # buckets of clients of a service with session affinity
-_AFFINITY_HASH_SEED: Final = (
-    0x64726179  # the same on all nodes, so that they pick the same endpoint
-)
+# The same on all nodes, so that they pick the same endpoint.
+_AFFINITY_HASH_SEED: Final = 0x64726179
 
 # By family: type of the key, the packet's key, type of the value, a match that must come first.
 DNAT_MAP_FAMILIES: Final = {

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
 from typing import Final, NamedTuple
@@ -27,18 +28,12 @@ from dray.node.network.core.table.ruleset import (
     picker_chain_commands,
 )
 
-__all__ = [
-    "ELEMENTS_PER_COMMAND",
-    "NftEntries",
-    "NftEntry",
-    "NftTableState",
-    "network_group_chain_name",
-    "network_set_name",
-]
-
 ELEMENTS_PER_COMMAND: Final = 1_000
 _DEFERRED_SET_NAME: Final = "known"
 _NAME_HASH_DIGITS: Final = 12  # 48 bits, so that networks do not share a name by chance
+
+_MEMBER_PATTERN: Final = re.compile(r"^\t(\S.*)(?:\n\t\t(type \w+ hook ))?", re.MULTILINE)
+_OBJECT_PATTERN: Final = re.compile(r"(set|map|chain|ct timeout) (\w+) \{")
 
 
 class NftEntry(NamedTuple):
@@ -82,9 +77,8 @@ class NftTableState:
         self._network_sets_by_chain: dict[str, tuple[str, ...]] = {}
         self._multi_owner_entries: set[NftEntry] = set()  # wanted by several owners
         self._dirty_entries: dict[NftEntry, None] = {}  # since the last write, in order
-        self._deferred_entries: dict[
-            NftEntry, None
-        ] = {}  # left out of a rebuild, for the next write
+        # Left out of a rebuild, for the next write.
+        self._deferred_entries: dict[NftEntry, None] = {}
         self._applied_values: dict[NftEntry, str | None] = {}
         self._declared_objects: set[str] = set()
         self._pending_values: dict[NftEntry, str | None] = {}  # changes in the latest transaction
@@ -149,10 +143,6 @@ class NftTableState:
             for entry, wanted in owners_by_entry.items()
             if len(set(wanted.values())) > 1
         }
-
-    def effective_value(self, entry: NftEntry) -> str | None:
-        """Return what an entry should be; None: it should not be there."""
-        return self._effective_values.get(entry)
 
     def list_set_members(self, names: Iterable[str]) -> dict[str, set[str]]:
         """Return the keys that some sets should have, by name."""
@@ -292,3 +282,38 @@ def _element_commands(verb: str, elements: Mapping[str, list[str]]) -> list[str]
         for name, keys in elements.items()
         for at in range(0, len(keys), ELEMENTS_PER_COMMAND)
     ]
+
+
+# ---- replacement ---------------------------------------------------------------------------------
+# Rewrites a transaction that replaces an nftables table, so that it drops no packets. After a
+# commit, the kernel runs the rules of a deleted base chain until it has removed the hook, but their
+# verdict maps are already empty. The rules of a flushed chain stop at the commit.
+
+
+def keep_base_chains(transaction: str, table: str, listing: str) -> str:
+    """Return a transaction that empties the table where the given one deletes it.
+
+    It is unchanged if there is no table, or if that has flags or objects that dray never writes.
+
+    Args:
+        transaction: Deletes the table and defines it again.
+        table: Its family and name.
+        listing: The output of `nft -s -t list ruleset`.
+    """
+    _, is_listed, rest = f"\n{listing}".partition(f"\ntable {table} {{")
+    if not is_listed:
+        return transaction
+    sets, chains = [], []
+    for line, hook in _MEMBER_PATTERN.findall(rest.partition("\n}\n")[0]):
+        if line == "}":
+            continue
+        if (match := _OBJECT_PATTERN.fullmatch(line)) is None:
+            return transaction
+        kind, name = match.groups()
+        if kind != "chain":
+            sets.append(f"delete {kind} {table} {name}")
+        elif not hook or f"\nchain {name} {{\n{hook}" not in transaction:
+            chains.append(f"delete chain {table} {name}")
+    # Rules refer to sets, and both refer to chains.
+    emptying = "\n".join((f"flush table {table}", *sets, *chains))
+    return transaction.replace(f"delete table {table}", emptying, 1)

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeAlias
 
 from dray.cluster.node_attributes import architecture_of
 from dray.model import Health, Healthcheck, HealthcheckKind, ResourceLimits, string_map
-from dray.node.runtime.core.output_tail import describe_check_failure
+from dray.node.runtime.core.exits import describe_check_failure
 from dray.node.runtime.docker.core.create_request import LABEL_TASK_VOLUMES, identity_from_labels
 from dray.node.runtime.interface import (
     Container,

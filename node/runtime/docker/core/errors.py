@@ -60,13 +60,11 @@ _ERROR_PATTERNS: Final[tuple[tuple[str, RefusalKind, bool], ...]] = (
     ),
 )
 
-_HTTP_STATUS_PREFIX: Final = (
-    r"\b(?:unexpected (?:http )?status\b.*|parsing http) "  # before a registry's status
-)
+# Before a registry's status.
+_HTTP_STATUS_PREFIX: Final = r"\b(?:unexpected (?:http )?status\b.*|parsing http) "
 
-_IMAGE_NAME_PATTERN: Final = re.compile(
-    r"\S+/\S{2,}"
-)  # an image's name or an address, but not "i/o"
+# An image's name or an address, but not "i/o".
+_IMAGE_NAME_PATTERN: Final = re.compile(r"\S+/\S{2,}")
 # An image may be called "denied" or "eof", so names are removed before these are searched.
 _PULL_ERROR_PATTERNS: Final[tuple[tuple[str, RefusalKind, bool], ...]] = (
     (r"no space left on device|disk quota exceeded", RefusalKind.DISK_FULL, True),

@@ -20,7 +20,6 @@ class InspectCache:
     """The newest valid inspect result of each container."""
 
     def __init__(self) -> None:
-        """Make an empty cache."""
         self._entries: OrderedDict[str, tuple[float, Container]] = OrderedDict()
         self._events: deque[tuple[int, RuntimeEvent]] = deque(maxlen=_EVENT_HISTORY_MAX)
         self._sequence = 0

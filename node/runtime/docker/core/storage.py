@@ -7,17 +7,16 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
-from dray.node.runtime.docker.core.added_labels import merge_companion_labels
 from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
 from dray.node.runtime.docker.core.create_request import LABEL_PROJECT, LABEL_SERVICE, LABEL_SLOT
 from dray.node.runtime.interface import ContainerMounts
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
-__all__ = ["KEEPER_LABEL", "build_storage_report", "parse_container_mounts"]
-
 CONTAINERS_PER_VOLUME_MAX: Final = 10  # of one volume
 KEEPER_LABEL: Final = "dray.volume-keeper"  # of a container that only prevents pruning; the cluster
 _UNTAGGED_NAME: Final = "<none>"
+
+_COMPANION_SUFFIX: Final = ".dray-labels"
 
 
 def parse_container_mounts(
@@ -133,3 +132,29 @@ def _drop_untagged_names(names: Iterable[str] | None) -> tuple[str, ...]:
 
 def _size_or_none(size: int) -> int | None:
     return None if size < 0 else size
+
+
+# ---- added labels --------------------------------------------------------------------------------
+# Adds labels to existing volumes, which Docker cannot do. Pure. They are stored on an empty
+# companion volume, `NAME.dray-labels`. Callers of the runtime see the volume with these labels, and
+# never the companion.
+
+
+def label_volume_name(name: str) -> str:
+    """Return the name of the volume that stores the labels added to this one."""
+    return name + _COMPANION_SUFFIX
+
+
+def labelled_volume_name(name: str) -> str:
+    """Return the name of the volume whose companion this is; empty: it is no companion."""
+    return name.removesuffix(_COMPANION_SUFFIX) if name.endswith(_COMPANION_SUFFIX) else ""
+
+
+def merge_companion_labels(volumes: Iterable[EngineJson]) -> list[EngineJson]:
+    """Return the entries of a volume list with the labels of their companions, without those."""
+    labels = {volume["Name"]: (volume, volume.get("Labels") or {}) for volume in volumes}
+    return [
+        {**volume, "Labels": own | labels.get(label_volume_name(name), (None, {}))[1]}
+        for name, (volume, own) in labels.items()
+        if not labelled_volume_name(name)
+    ]

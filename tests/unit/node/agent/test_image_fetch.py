@@ -15,7 +15,7 @@ from dray.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from dray.node.features.images.transfers import prefetch_image
+from dray.node.features.images.feature import prefetch_image
 from dray.node.runtime.interface import (
     PullProgress,
     PullResult,

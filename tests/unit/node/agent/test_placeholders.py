@@ -23,8 +23,12 @@ from dray.model import (
     TaskSpecEntry,
     VolumeSpec,
 )
-from dray.node.agent.core.container_request import AttemptSpec, ContentFileRequest
-from dray.node.agent.core.placeholders import build_placeholder_values, expand_placeholders
+from dray.node.agent.core.container_request import (
+    AttemptSpec,
+    ContentFileRequest,
+    build_placeholder_values,
+    expand_placeholders,
+)
 from dray.node.agent.tasks.contents import Content, ContentFileStore, TemplateRenderer
 from dray.node.runtime.core.volumes import VolumePlan, plan_volumes
 from dray.node.runtime.interface import Refused

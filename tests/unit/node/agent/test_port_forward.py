@@ -8,7 +8,7 @@ import socket
 import pytest
 
 from dray.errors import FailedPrecondition
-from dray.node.features.containers.port_forward import connect_to_container_port
+from dray.node.features.containers.feature import connect_to_container_port
 from dray.node.runtime.interface import Container, ContainerState
 
 

@@ -13,10 +13,10 @@ from dray.errors import Unavailable
 from dray.model import AttemptState, ProjectParts, ServiceKey
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.agent.core.task import ContainerStopped, StopCause, TaskEvent, TaskState
-from dray.node.agent.logs.reader_counts import LogReaderCounts
+from dray.node.agent.logs.sources import LogReaderCounts
 from dray.node.agent.null_adapters import SingleDockerNetwork
 from dray.node.agent.tasks.contents import ContentFileStore
-from dray.node.agent.tasks.platforms import PlatformChecker
+from dray.node.agent.tasks.images import PlatformChecker
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.core.running_requests import TcpConnection
 from dray.node.runtime.interface import ContainerNetwork, ContainerState, CreateResult

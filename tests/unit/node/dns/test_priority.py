@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.node.dns.priority import CPU_CHECK_INTERVAL_S, REALTIME_COOLDOWN_S, PriorityPolicy
+from dray.node.dns.child import CPU_CHECK_INTERVAL_S, REALTIME_COOLDOWN_S, PriorityPolicy
 
 
 def after(*shares: float) -> PriorityPolicy:

@@ -8,7 +8,6 @@ from dray.errors import InvalidRequest
 from dray.model import Fact, FactKey, FactVersion, MemberState, ReachKind
 from dray.names import ClusterId
 from dray.node.gossip.core.config import NodeIdentity
-from dray.node.gossip.core.facts.fragments import fragment_fact
 from dray.node.gossip.core.interface import (
     DatagramReceived,
     GossipAddress,
@@ -18,6 +17,7 @@ from dray.node.gossip.core.interface import (
     TimerFired,
     TimerKey,
 )
+from dray.node.gossip.core.protocol.sync import fragment_fact
 from dray.node.gossip.core.wire.datagrams import encode_datagram
 from dray.node.gossip.core.wire.messages import (
     Ack,

@@ -19,14 +19,7 @@ from dray.model import (
     ServiceRevision,
 )
 from dray.names import NodeId
-from dray.node.gossip.core.broadcast_queue import (
-    QUEUED_ITEMS_MAX,
-    BroadcastQueue,
-    pack_items,
-    retransmit_limit,
-)
 from dray.node.gossip.core.config import SwimParameters
-from dray.node.gossip.core.facts.fragments import PARTIAL_FACTS_MAX, FactReassembler
 from dray.node.gossip.core.facts.packing import encode_service_facts
 from dray.node.gossip.core.facts.store import (
     TOMBSTONES_PER_NODE_MAX,
@@ -36,9 +29,16 @@ from dray.node.gossip.core.facts.store import (
 )
 from dray.node.gossip.core.interface import GossipAddress, TimerFired, TimerKey
 from dray.node.gossip.core.members.roster import KNOWN_MEMBERS_MAX, MemberList, sample_node_ids
-from dray.node.gossip.core.protocol.outbox import Timers
+from dray.node.gossip.core.protocol.outbox import (
+    QUEUED_ITEMS_MAX,
+    BroadcastQueue,
+    Timers,
+    pack_items,
+    retransmit_limit,
+)
 from dray.node.gossip.core.protocol.probing import next_probe_round, probe_ring_offsets
 from dray.node.gossip.core.protocol.suspicion import suspicion_timeout_s
+from dray.node.gossip.core.protocol.sync import PARTIAL_FACTS_MAX, FactReassembler
 from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT, FactFragment
 from dray.node.gossip.core.wire.rumours import (

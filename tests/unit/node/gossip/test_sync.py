@@ -8,12 +8,12 @@ import pytest
 
 from dray.model import FACTS_BYTES_MAX, Member, MemberState
 from dray.names import NodeId, id_text
-from dray.node.gossip.core.broadcast_queue import pack_items
-from dray.node.gossip.core.facts.fragments import FactReassembler
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.interface import DATAGRAM_BYTES_MAX, GossipAddress
+from dray.node.gossip.core.protocol.outbox import pack_items
 from dray.node.gossip.core.protocol.sync import (
     PULL_CHUNK_BYTES,
+    FactReassembler,
     SyncReply,
     build_pull_request,
     respond_to_bucket_digests,

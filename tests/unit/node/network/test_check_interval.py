@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.node.network.core.check_interval import (
+from dray.node.network.core.check_triggers import (
     INTERVAL_MAX_S,
     INTERVAL_MIN_S,
     QUIET_INTERVAL_MAX_S,

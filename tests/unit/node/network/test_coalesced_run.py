@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from dray.node.network.coalesced_run import CoalescingRunner
+from dray.node.network.worker import CoalescingRunner
 
 
 class State:

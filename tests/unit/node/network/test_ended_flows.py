@@ -18,7 +18,7 @@ from dray.node.interfaces import NetworkConfig
 from dray.node.network import table_writer
 from dray.node.network.balancer import CONNTRACK_DELAY_MAX_S
 from dray.node.network.faults import NetworkFaults
-from dray.node.network.linux.hairpins import HairpinModeTracker
+from dray.node.network.linux.bridge_ports import HairpinModeTracker
 from dray.node.network.linux.port_claims import PortClaims
 from tests.unit.node.network.builders import LAYOUT, node_id
 from tests.unit.node.network.test_previous_table import WrittenFirewall, heard

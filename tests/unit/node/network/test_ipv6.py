@@ -14,6 +14,7 @@ from dray.model import (
     ProjectParts,
     TaskTemplate,
 )
+from dray.node.network.core.ipam import PROXY_TARGET_RANGE, derive_proxy_target
 from dray.node.network.core.ipv6_plan import (
     TunnelEntries,
     list_router_advertisement_users,
@@ -21,7 +22,6 @@ from dray.node.network.core.ipv6_plan import (
     wants_ipv6,
 )
 from dray.node.network.core.observed import Route
-from dray.node.network.core.port_proxy import PROXY_TARGET_RANGE, derive_proxy_target
 from dray.node.network.core.table.ipv6 import render_member_changes
 from dray.node.network.ipv6.proxy_child import derive_source_address
 

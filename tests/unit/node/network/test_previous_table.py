@@ -14,8 +14,8 @@ from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.attachments import AttachedTask
+from dray.node.network.core.table.handover import PreviousTable
 from dray.node.network.core.table.isolation import TaskFirewallInfo, derive_mac_address
-from dray.node.network.core.table.previous_table import PreviousTable
 from dray.node.network.core.table.state import NftEntry, NftTableState
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaims

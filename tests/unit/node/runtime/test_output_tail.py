@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.node.runtime.core.output_tail import (
+from dray.node.runtime.core.exits import (
     OUTPUT_LENGTH_MAX,
     describe_check_failure,
     format_output_tail,

@@ -7,8 +7,8 @@ from typing import Final
 
 import pytest
 
-from dray.node.agent.tasks.platforms import read_emulated_architectures
-from dray.node.runtime.core.platforms import is_foreign_platform, parse_emulated_architectures
+from dray.node.agent.tasks.images import read_emulated_architectures
+from dray.node.runtime.core.images import is_foreign_platform, parse_emulated_architectures
 
 ARM64: Final = "7f454c460201010000000000000000000200b700"
 S390X: Final = "7f454c4602020100000000000000000000020016"  # the one with its bytes the other way

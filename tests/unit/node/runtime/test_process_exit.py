@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from dray.node.guard import process as guard
-from dray.node.runtime.process_exit import watch_process_exit
+from dray.node.runtime.processes import watch_process_exit
 from dray.utils.pidfd import open_process, signal_process
 
 LIMIT_S = 10.0

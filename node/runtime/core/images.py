@@ -1,4 +1,4 @@
-"""Determines which image platforms a node can run, natively or by binfmt_misc emulation.
+"""Determines which image platforms a node can run, and parses registry credentials.
 
 Linux passes programs of other processors to interpreters registered with binfmt_misc. Each has a
 file with a pattern that contains the processor's number in the ELF format.
@@ -7,11 +7,14 @@ Source: Documentation/admin-guide/binfmt-misc.rst of the kernel; elf.h for the n
 
 from __future__ import annotations
 
+import base64
+import binascii
+import json
 import re
 from collections.abc import Iterable
 from typing import Final
 
-__all__ = ["is_foreign_platform", "parse_emulated_architectures"]
+from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 
 _ARCHITECTURE_BY_ELF_MACHINE: Final = {
     3: "386",
@@ -23,9 +26,8 @@ _ARCHITECTURE_BY_ELF_MACHINE: Final = {
     243: "riscv64",
     258: "loong64",
 }
-_COMPATIBLE_ARCHITECTURES: Final = frozenset(
-    {("amd64", "386"), ("arm64", "arm")}
-)  # on most of these processors
+# True of most of these processors.
+_COMPATIBLE_ARCHITECTURES: Final = frozenset({("amd64", "386"), ("arm64", "arm")})
 _BINFMT_MAGIC_PATTERN: Final = re.compile(r"^magic ([0-9a-f]+)$", re.MULTILINE)
 _ELF_MAGIC: Final = b"\x7fELF"
 _ELF_BIG_ENDIAN: Final = 2
@@ -64,3 +66,22 @@ def parse_emulated_architectures(handlers: Iterable[str]) -> frozenset[str]:
             machine = int.from_bytes(pattern[18:20], "big" if is_big else "little")
             emulated.add(_ARCHITECTURE_BY_ELF_MACHINE.get(machine, ""))
     return frozenset(emulated - {""})
+
+
+def parse_credentials(content: bytes, registry: str) -> RegistryCredentials | Refused:
+    """Return the credentials in an entry of Docker's `auths`: a password, or tokens."""
+    try:
+        entry = json.loads(content)
+        tokens = [str(entry.get(key) or "") for key in ("identitytoken", "registrytoken")]
+        if entry.get("auth"):
+            text = base64.b64decode(entry["auth"], validate=True).decode()
+            username, _, password = text.partition(":")
+            return RegistryCredentials(username, password, *tokens)
+        if any(tokens):
+            return RegistryCredentials("", "", *tokens)
+        return RegistryCredentials(str(entry["username"]), str(entry["password"]))
+    except (ValueError, KeyError, AttributeError, binascii.Error):
+        return Refused(
+            RefusalKind.IMAGE_DENIED,
+            f"the credentials for {registry} are not a valid entry of Docker's `auths`",
+        )

@@ -1,8 +1,4 @@
-"""Condenses the output of a failed program into one line of plain text for a status message.
-
-Output may contain colours, progress bars and arbitrary bytes; reasons are shown in terminals and
-logs.
-"""
+"""Describes how a program ends: signal numbers, exit codes and the tail of its output."""
 
 from __future__ import annotations
 
@@ -10,13 +6,43 @@ import itertools
 import re
 from typing import Final
 
-__all__ = ["OUTPUT_BYTES_MAX", "OUTPUT_LENGTH_MAX", "describe_check_failure", "format_output_tail"]
+from dray.errors import InvalidRequest
+
+SIGNAL_EXIT_CODE_BASE: Final = 128  # plus the number of the signal that ended it
+
+_SIGNAL_NUMBERS = {
+    "HUP": 1, "INT": 2, "QUIT": 3, "ILL": 4, "TRAP": 5, "ABRT": 6, "BUS": 7, "FPE": 8, "KILL": 9,
+    "USR1": 10, "SEGV": 11, "USR2": 12, "PIPE": 13, "ALRM": 14, "TERM": 15, "STKFLT": 16,
+    "CHLD": 17, "CONT": 18, "STOP": 19, "TSTP": 20, "TTIN": 21, "TTOU": 22, "URG": 23, "XCPU": 24,
+    "XFSZ": 25, "VTALRM": 26, "PROF": 27, "WINCH": 28, "IO": 29, "PWR": 30, "SYS": 31,
+}  # fmt: skip
+"""Linux' numbers on x86-64 and ARM (signal(7))."""
+KILLED_EXIT_CODE: Final = SIGNAL_EXIT_CODE_BASE + _SIGNAL_NUMBERS["KILL"]
 
 OUTPUT_LENGTH_MAX: Final = 300  # characters; a reason has 500 at most
 OUTPUT_BYTES_MAX: Final = 4_096  # of the output's end, enough for so many characters
 _ESCAPE_SEQUENCES: Final = re.compile(  # control sequences of terminals (ECMA-48)
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)|\x1b[ -/]*[0-~]"
 )
+
+
+def signal_number(name: str) -> int:
+    """Return the number of a signal: "SIGINT", "INT" or "2".
+
+    Raises:
+        InvalidRequest: There is no such signal.
+    """
+    if name.isascii() and name.isdecimal() and 1 <= int(name) <= 64:
+        return int(name)
+    short = name.upper().removeprefix("SIG")
+    if short in _SIGNAL_NUMBERS:
+        return _SIGNAL_NUMBERS[short]
+    raise InvalidRequest(f"there is no signal {name!r}", hint="use one of `kill -l`")
+
+
+# ---- output tail ---------------------------------------------------------------------------------
+# Condenses the output of a failed program into one line of plain text for a status message. Output
+# may contain colours, progress bars and arbitrary bytes; reasons are shown in terminals and logs.
 
 
 def format_output_tail(output: str | bytes) -> str:

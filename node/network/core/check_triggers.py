@@ -1,4 +1,4 @@
-"""Filters routine container veth events out of rtnetlink, so they trigger no network check.
+"""Decides when the host's network is checked: which rtnetlink events matter, and how often.
 
 Each container start or exit causes a dozen rtnetlink messages, and a check runs seven programs. The
 only thing that can go wrong with such an interface is that it stays outside the bridge, so that is
@@ -10,30 +10,40 @@ from __future__ import annotations
 import struct
 from typing import Final
 
+from dray.node.network.core.mesh.routing import MESH_ROUTING_TABLE
 from dray.node.network.core.netlink import get_attribute_value, iter_messages, parse_attributes
+from dray.node.network.core.wireguard import INTERFACE_PREFIX, ROUTING_TABLE
+from dray.utils.backoff import Backoff
 
-__all__ = ["BRIDGE_JOIN_TIMEOUT_S", "UnbridgedVethTracker"]
-
-BRIDGE_JOIN_TIMEOUT_S: Final = (
-    0.5  # a container's interface has joined the bridge by then, or has gone
-)
+# A container's interface has joined the bridge by then, or has gone.
+BRIDGE_JOIN_TIMEOUT_S: Final = 0.5
 TRACKED_LINKS_MAX: Final = 4_096  # that are outside at a time; one more needs a check
 
 # linux/rtnetlink.h and linux/if_link.h
 _RTM_NEWLINK, _RTM_DELLINK = 16, 17
 _IFINFOMSG: Final = struct.Struct("=B3xi8x")  # family, index
 _IFLA_IFNAME, _IFLA_MASTER, _IFLA_EVENT = 3, 10, 44
-_IFLA_EVENT_FEATURES: Final = struct.pack(
-    "=I", 2
-)  # the event of a bridge that gains or loses a port
+# The event of a bridge that gains or loses a port.
+_IFLA_EVENT_FEATURES: Final = struct.pack("=I", 2)
 _VETH_PREFIX: Final = b"veth"  # Docker's interface name prefix
+
+INTERVAL_MIN_S: Final = 1.0  # however much changes
+INTERVAL_MAX_S: Final = 10.0
+QUIET_INTERVAL_MAX_S: Final = 5.0  # while containers churn and checks find no problem
+# The share of time that is spent checking while things keep changing.
+CHECK_TIME_FRACTION_MAX: Final = 0.1
+
+# linux/rtnetlink.h, linux/fib_rules.h and linux/if_link.h
+_RTM_DELROUTE, _RTM_DELRULE = 25, 33
+_LINK_HEADER_BYTES, _ROUTE_HEADER_BYTES = 16, 12  # a rule's header is as long as a route's
+_RTA_TABLE: Final = 15  # also FRA_TABLE
+_TABLES: Final = frozenset(struct.pack("=I", n) for n in (ROUTING_TABLE, MESH_ROUTING_TABLE))
 
 
 class UnbridgedVethTracker:
     """The container interfaces that were outside any bridge in their last rtnetlink message."""
 
     def __init__(self) -> None:
-        """Know of none."""
         self._unbridged_since_s: dict[int, float] = {}  # by index, oldest first
 
     def absorb_routine_event(self, datagram: bytes, now_s: float) -> bool:
@@ -76,3 +86,37 @@ class UnbridgedVethTracker:
             if at + BRIDGE_JOIN_TIMEOUT_S > now_s
         }
         return len(self._unbridged_since_s) < count
+
+
+class CheckBackoff:
+    """Backs off while changes keep waking the checks and these find nothing to repair."""
+
+    def __init__(self) -> None:
+        """Begin with the shortest interval."""
+        self._interval_s = INTERVAL_MIN_S
+
+    def next_delay_s(self, took_s: float, *, is_calm: bool, is_well: bool) -> float:
+        """Return the seconds until the next check may start.
+
+        Args:
+            took_s: How long the check took.
+            is_calm: No change was pending before the check, so it had to wait for one.
+            is_well: The check found no problem.
+        """
+        doubled_s = Backoff(INTERVAL_MIN_S, QUIET_INTERVAL_MAX_S).step_after_s(self._interval_s)
+        self._interval_s = INTERVAL_MIN_S if is_calm or not is_well else doubled_s
+        return min(max(self._interval_s, took_s / CHECK_TIME_FRACTION_MAX), INTERVAL_MAX_S)
+
+
+def is_wireguard_deletion(datagram: bytes) -> bool:
+    """Return whether one of dray's WireGuard interfaces, routes or routing rules was deleted."""
+    for kind, _, body in iter_messages(datagram):
+        if kind == _RTM_DELLINK:
+            name = get_attribute_value(parse_attributes(body[_LINK_HEADER_BYTES:]), _IFLA_IFNAME)
+            if name.startswith(INTERFACE_PREFIX.encode()):
+                return True
+        elif kind in (_RTM_DELROUTE, _RTM_DELRULE):
+            attributes = parse_attributes(body[_ROUTE_HEADER_BYTES:])
+            if get_attribute_value(attributes, _RTA_TABLE) in _TABLES:
+                return True
+    return False
