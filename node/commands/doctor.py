@@ -27,13 +27,8 @@ from dray.node.certificate.renewal import probe_schedulers
 from dray.node.features.identity.clones import CLONE_HINT, describe_clone, read_host_record
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.network.core.observed import ObservedNetwork, find_detached_container_veths
-from dray.node.network.core.plan import (
-    RepairPlan,
-    RepairStep,
-    RepairStepKind,
-    desired_docker_network,
-    plan_network_repairs,
-)
+from dray.node.network.core.plan import RepairPlan, desired_docker_network, plan_network_repairs
+from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BASE_CHAINS, TUNNEL_NAME
 from dray.node.network.docker_network import NAT_UNPROTECTED_OPTION, DockerNetworkClient
 from dray.node.network.doctor.connectivity import (

@@ -18,7 +18,8 @@ from typing import Any, Final
 from dray.cluster.replication import HeldLeases, LeaseAssignment, WitnessAddress, WriteLease
 from dray.errors import Unavailable
 from dray.node.fence.core import DurableState
-from dray.node.system.files import read_file, write_file
+from dray.node.system.files import read_file
+from dray.utils.atomic_files import write_file
 from dray.utils.polling import poll_blocking
 
 __all__ = [

@@ -43,7 +43,8 @@ from dray.node.guard.process import (
     find_due_signals,
 )
 from dray.node.resources.proc_files import read_boot_id
-from dray.node.system.files import make_directory, write_file
+from dray.node.system.files import make_directory
+from dray.utils.atomic_files import write_file
 
 __all__ = ["FenceProcess", "main"]
 

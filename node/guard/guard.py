@@ -17,8 +17,9 @@ from dray.model import SlotKey
 from dray.names import TaskId
 from dray.node.guard import process
 from dray.node.resources.proc_files import read_boot_id
-from dray.node.system.files import make_directory, read_file, write_file
+from dray.node.system.files import make_directory, read_file
 from dray.node.system.systemd import start_detached
+from dray.utils.atomic_files import write_file
 
 __all__ = ["Guard", "GuardedTask"]
 

@@ -55,12 +55,12 @@ from dray.node.network.core.observed import (
 )
 from dray.node.network.core.plan import (
     RepairPlan,
-    RepairStepKind,
     desired_docker_network,
     plan_network_repairs,
     plan_peer_changes,
     to_host_routes,
 )
+from dray.node.network.core.steps import RepairStepKind
 from dray.node.network.core.table.handover import HANDOVER_MAX_S
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
 from dray.node.network.core.wireguard import get_interface_name, list_key_numbers

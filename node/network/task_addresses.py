@@ -36,7 +36,8 @@ from dray.node.network.linux.port_claims import PortClaim, PortClaims
 from dray.node.network.table_writer import TableWriter
 from dray.node.network.worker import CoalescingRunner, SerialThreadWorker
 from dray.node.runtime.interface import ContainerNetwork
-from dray.node.system.files import make_directory, read_file, write_file
+from dray.node.system.files import make_directory, read_file
+from dray.utils.atomic_files import write_file
 
 ResolvConfRenderer = Callable[[TaskAssignment, TaskTemplate, str], str]
 """Content of a task's /etc/resolv.conf; the last argument is its resolver's address."""

@@ -14,7 +14,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.node.interfaces import PublicKeys
-from dray.node.system.files import make_directory, read_file, write_file
+from dray.node.system.files import make_directory, read_file
+from dray.utils.atomic_files import write_file
 
 __all__ = ["WireGuardKeys"]
 

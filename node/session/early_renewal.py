@@ -23,7 +23,8 @@ from dray.names import id_bytes, id_text
 from dray.node.guard.process import DEADLINES_FILE_NAME, STOP_GRACE_S
 from dray.node.session.channels import ask_schedulers
 from dray.node.settings import NodeSettings
-from dray.node.system.files import lock_directory, make_directory, read_file, write_file
+from dray.node.system.files import lock_directory, make_directory, read_file
+from dray.utils.atomic_files import write_file
 
 CONTACTS_FILE_NAME: Final = "schedulers.json"
 REMAINING_MAX_S: Final = 9.0  # a lease with more left was just renewed, or extended by an upgrade

@@ -63,8 +63,8 @@ from dray.model import (
 from dray.names import ClusterId, NodeId, RandomIds, id_bytes, id_text
 from dray.node.agent.agent import Agent
 from dray.node.agent.core.assignment import RejectedAssignment, RejectionKind
+from dray.node.agent.core.identity import Identity, NodeConfig
 from dray.node.agent.disk.data_directory import DataDirectory
-from dray.node.agent.disk.disk_format import Identity, NodeConfig
 from dray.node.agent.tasks.contents import Content
 from dray.node.certificate.files import CertificateStore
 from dray.node.interfaces import Discovery

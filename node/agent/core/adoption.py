@@ -15,13 +15,13 @@ from typing import Final
 from dray.model import AttemptState, Health
 from dray.names import TaskId, is_id
 from dray.node.agent.core.container_request import format_attempt_container_name
+from dray.node.agent.core.stop_gate import RestartRules
 from dray.node.agent.core.task import (
     START_DEADLINE_S,
     ClockReading,
     ContainerExited,
     ContainerGone,
     HealthObserved,
-    RestartRules,
     TaskState,
     apply_event,
 )

@@ -13,9 +13,8 @@ from typing import Final, TypeVar
 from dray.errors import FailedPrecondition
 from dray.names import NodeId, RandomIds
 from dray.node.agent.core.assignment import AssignedTasks
+from dray.node.agent.core.identity import Identity, NodeConfig
 from dray.node.agent.disk.disk_format import (
-    Identity,
-    NodeConfig,
     StoredTasks,
     pack_assignment,
     pack_config,
@@ -28,7 +27,8 @@ from dray.node.agent.disk.disk_format import (
     unpack_tasks,
 )
 from dray.node.interfaces import NetworkConfig
-from dray.node.system.files import lock_directory, make_directory, read_file, write_file
+from dray.node.system.files import lock_directory, make_directory, read_file
+from dray.utils.atomic_files import write_file
 
 __all__ = ["DataDirectory", "has_unadmitted_node_id", "load_or_create_node_id"]
 

@@ -34,7 +34,8 @@ from dray.model import (
 from dray.names import ClusterId, NodeId, TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.identity import Identity, NodeConfig
-from dray.node.agent.core.task import StopCause, TaskState
+from dray.node.agent.core.stop_gate import StopCause
+from dray.node.agent.core.task import TaskState
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 
 __all__ = [

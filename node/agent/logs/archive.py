@@ -32,8 +32,9 @@ from dray.node.agent.logs.core import (
     select_expired,
 )
 from dray.node.runtime.interface import LogChunk, LogQuery, LogStream
-from dray.node.system.files import make_directory, read_file, write_file
+from dray.node.system.files import make_directory, read_file
 from dray.node.system.signals import ChangeSignal, wait_at_most
+from dray.utils.atomic_files import write_file
 
 __all__ = ["LogArchive", "LogTail"]
 

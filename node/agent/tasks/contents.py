@@ -19,9 +19,10 @@ from typing import Protocol, TypeAlias
 
 from dray.convert import CONTENT_BYTES_MAX
 from dray.errors import DrayError, PeerMisbehaved, Unavailable
+from dray.images import registry_of
 from dray.model import ContentKind, ContentRef, ProjectParts
 from dray.names import TaskId
-from dray.node.agent.core.container_request import ContentFileRequest, registry_of
+from dray.node.agent.core.container_request import ContentFileRequest
 from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.interface import RefusalKind, Refused, RegistryCredentials
 from dray.node.system.files import make_directory

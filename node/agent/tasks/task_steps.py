@@ -30,7 +30,7 @@ from dray.node.agent.core.container_request import (
     list_namespace_providers,
     resolve_non_cluster_network,
 )
-from dray.node.agent.core.stop_gate import Stop, StopCause, decide_stop
+from dray.node.agent.core.stop_gate import RestartRules, Stop, StopCause, decide_stop
 from dray.node.agent.core.task import (
     ClockReading,
     ContainerCreated,
@@ -40,7 +40,6 @@ from dray.node.agent.core.task import (
     ContainerStopped,
     HookFailed,
     ImageReady,
-    RestartRules,
     StepFailed,
     StepRejected,
     TaskEvent,

@@ -31,11 +31,10 @@ from dray.model import (
 )
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
-from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON
+from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON, RestartRules
 from dray.node.agent.core.task import (
     REASON_LENGTH_MAX,
     ClockReading,
-    RestartRules,
     TaskEvent,
     TaskState,
     apply_event,

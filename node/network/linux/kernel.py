@@ -25,7 +25,8 @@ from dray.node.network.core.observed import (
     parse_nft_chains,
     parse_routes,
 )
-from dray.node.network.core.plan import REQUIRED_SYSCTLS, RepairStep, RepairStepKind
+from dray.node.network.core.plan import REQUIRED_SYSCTLS
+from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME
 
 _SYSCTL_DIRECTORY: Final = Path("/proc/sys")

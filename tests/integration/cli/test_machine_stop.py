@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.node.system.systemd import HostShutdownKind, detect_host_shutdown, extend_stop_timeout
+from dray.node.daemon.shutdown import HostShutdownKind, detect_host_shutdown, extend_stop_timeout
 
 
 @pytest.fixture

@@ -25,9 +25,9 @@ from dray.daemon.log import get_logger
 from dray.errors import DrayError
 from dray.model import Fact, FactView, Member, TaskAssignment, TaskTemplate
 from dray.node.commands.doctor import check_host, print_problems
+from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.resolv_conf import DNS_PORT
 from dray.node.dns.core.zone import ZoneConfig
-from dray.node.dns.nameserver import ServerConfig
 from dray.node.dns.service import NodeDns
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig

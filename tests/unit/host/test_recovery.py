@@ -20,8 +20,8 @@ from dray.host.store.departure import find_local_etcd_member
 from dray.host.supervision.services import ForegroundServiceManager
 from dray.machine.superseded import mark_etcd_data_stale
 from dray.model import ClusterRecord, Epoch, NodeRecord
+from dray.node.agent.core.identity import NodeConfig
 from dray.node.agent.disk.data_directory import DataDirectory
-from dray.node.agent.disk.disk_format import NodeConfig
 from dray.node.features.identity.clones import HostRecord, read_host_record, write_host_record
 from dray.node.session import channels
 from dray.views import EtcdStatus, GetStatusResponse, LeaderStatus

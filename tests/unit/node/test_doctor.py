@@ -8,7 +8,8 @@ from dataclasses import replace
 import pytest
 
 from dray.node.commands.doctor import HostDiagnosis, format_repair_command, print_problems
-from dray.node.network.core.plan import RepairPlan, RepairStep, RepairStepKind, plan_network_repairs
+from dray.node.network.core.plan import RepairPlan, plan_network_repairs
+from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BASE_CHAINS
 from dray.node.network.doctor.connectivity import ConnectivityReport
 from tests.unit.node.network.test_plan import (

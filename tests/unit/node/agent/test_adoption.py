@@ -9,13 +9,8 @@ import pytest
 from dray.model import AttemptState, Health, RestartPolicy, SlotKey
 from dray.names import ClusterId, TaskId
 from dray.node.agent.core.adoption import adopt_task, find_newest_containers
-from dray.node.agent.core.task import (
-    ClockReading,
-    CommandKind,
-    RestartRules,
-    TaskState,
-    next_command,
-)
+from dray.node.agent.core.stop_gate import RestartRules
+from dray.node.agent.core.task import ClockReading, CommandKind, TaskState, next_command
 from dray.node.runtime.interface import Container, ContainerIdentity, ContainerState
 
 S, C = AttemptState, ContainerState

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from dray.images import registry_of
 from dray.model import (
     Assignment,
     AttemptState,
@@ -39,7 +40,6 @@ from dray.model import (
 )
 from dray.node.agent.agent import EXIT_REPORT_HOLD_S
 from dray.node.agent.core.assignment import RejectionKind
-from dray.node.agent.core.container_request import registry_of
 from dray.node.agent.tasks.contents import Content
 from dray.node.agent.tasks.task_steps import LOG_TAIL_LINES, LOG_TAIL_TIMEOUT_S
 from dray.node.runtime.interface import (

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from dray.images import registry_of
 from dray.model import (
     Assignment,
     AttemptState,
@@ -41,7 +42,6 @@ from dray.node.agent.core.container_request import (
     format_container_name,
     list_file_requests,
     list_namespace_providers,
-    registry_of,
     resolve_non_cluster_network,
 )
 from dray.node.agent.core.published_endpoints import build_service_facts, list_dns_clients

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from dray.node.agent.tasks.contents import parse_credentials
+from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.interface import Refused, RegistryCredentials
 
 

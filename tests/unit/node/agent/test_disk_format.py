@@ -24,10 +24,11 @@ from dray.model import (
 )
 from dray.names import id_text
 from dray.node.agent.core.assignment import AssignedTasks
-from dray.node.agent.core.task import StopCause, TaskState
+from dray.node.agent.core.identity import NodeConfig
+from dray.node.agent.core.stop_gate import StopCause
+from dray.node.agent.core.task import TaskState
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.disk.disk_format import (
-    NodeConfig,
     pack_assignment,
     pack_config,
     pack_task,
@@ -38,7 +39,8 @@ from dray.node.agent.disk.disk_format import (
     unpack_tasks,
 )
 from dray.node.interfaces import NetworkConfig, NetworkPeer
-from dray.node.system.files import read_file, write_file
+from dray.node.system.files import read_file
+from dray.utils.atomic_files import write_file
 from tests.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
 
 

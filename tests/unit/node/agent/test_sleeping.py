@@ -14,12 +14,12 @@ from dray.clock import ManualClock
 from dray.daemon.log import get_logger
 from dray.model import AttemptState
 from dray.node.agent.core.published_endpoints import is_restarting_soon
+from dray.node.agent.core.stop_gate import StopCause
 from dray.node.agent.core.task import (
     ContainerCreated,
     ContainerStarted,
     ContainerStopped,
     ImageReady,
-    StopCause,
     TaskState,
     WaitElapsed,
     next_command,

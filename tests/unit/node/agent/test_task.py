@@ -18,6 +18,7 @@ from dray.model import (
 )
 from dray.names import TaskId
 from dray.node.agent.core.restarts import EXIT_HISTORY_MAX, RESTART_DELAY_MAX_S, RESTART_DELAY_MIN_S
+from dray.node.agent.core.stop_gate import RestartRules, StopCause
 from dray.node.agent.core.task import (
     PULL_TRIES_MAX,
     START_DEADLINE_S,
@@ -36,11 +37,9 @@ from dray.node.agent.core.task import (
     HostShuttingDown,
     ImageReady,
     RestartReviewed,
-    RestartRules,
     StartDeadlineExceeded,
     StepFailed,
     StepRejected,
-    StopCause,
     TaskEvent,
     TaskState,
     WaitElapsed,

@@ -12,10 +12,10 @@ from dray.node.network.core.observed import DockerNetwork, Link, ObservedNetwork
 from dray.node.network.core.plan import (
     REQUIRED_SYSCTLS,
     RepairPlan,
-    RepairStepKind,
     plan_network_repairs,
     plan_peer_changes,
 )
+from dray.node.network.core.steps import RepairStepKind
 from tests.unit.node.network.builders import LAYOUT, node_id
 
 CONFIG = NetworkConfig(
