@@ -14,6 +14,7 @@ import h11
 from dray.docker_api.wire import CHUNK_BYTES, HEADER_BYTES_MAX, IncomingRequest
 from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
 from dray.utils.http_client import HttpResponse, Transport, send_request
+from dray.utils.timeouts import cancel_and_wait
 
 __all__ = ["EngineProxy", "EngineReply"]
 
@@ -148,8 +149,7 @@ class EngineProxy:
                 await writer.drain()
                 tracker.feed(data)
         finally:
-            sending.cancel()
-            await asyncio.wait({sending})
+            await cancel_and_wait(sending)
             to_engine.close()
         with contextlib.suppress(asyncio.CancelledError, OSError):
             sending.result()

@@ -23,6 +23,7 @@ from dray.docker_api.gate import GuardedEngine
 from dray.docker_api.wire import HandlerResult, StreamReply
 from dray.errors import DrayError, InvalidRequest
 from dray.model import Event
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import WatchKind
 
 __all__ = ["EventsHandler"]
@@ -103,9 +104,7 @@ class EventsHandler:
                 while (data := await queue.get()) is not None:
                     yield data
         finally:
-            for task in running:
-                task.cancel()
-            await asyncio.wait(running)
+            await cancel_and_wait(*running)
 
     async def _pump_engine_events(self, uri: str, queue: _EventQueue) -> None:
         async with contextlib.aclosing(self._engine.stream_lines(uri)) as lines:

@@ -21,6 +21,7 @@ from dray.docker_api.engine import EngineProxy, EngineReply
 from dray.docker_api.wire import IncomingRequest
 from dray.errors import DrayError, ErrorCode, PermissionDenied, Unavailable
 from dray.names import TaskId
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import EngineAccess
 
 _CACHE_TTL_S: Final = 1.0
@@ -96,8 +97,7 @@ class AccessGate:
     async def close(self) -> None:
         """Cancel a call that is in progress."""
         if self._refresh_task is not None:
-            self._refresh_task.cancel()
-            await asyncio.wait({self._refresh_task})
+            await cancel_and_wait(self._refresh_task)
 
     def _refresh_if_stale(self) -> asyncio.Task[None] | None:
         """Return the refresh in progress, which all requests share; None: none is due."""

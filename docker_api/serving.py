@@ -36,6 +36,7 @@ from dray.docker_api.wire import (
 )
 from dray.docker_api.writes import WriteHandlers
 from dray.errors import DrayError, PermissionDenied
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import EngineAccess
 
 CONNECTIONS_MAX: Final = 1_000
@@ -127,10 +128,7 @@ class DockerApi:
 
     async def close_connections(self) -> None:
         """End all connections."""
-        for task in self._connection_tasks:
-            task.cancel()
-        if self._connection_tasks:
-            await asyncio.wait(self._connection_tasks)
+        await cancel_and_wait(*self._connection_tasks)
         if self._gate is not None:
             await self._gate.close()
 

@@ -15,6 +15,7 @@ from typing import Any, Final, Self, TypeAlias
 import h11
 
 from dray.errors import InvalidRequest
+from dray.utils.timeouts import cancel_and_wait
 
 MalformedRequest: TypeAlias = h11.RemoteProtocolError
 
@@ -237,9 +238,7 @@ async def _send_stream(
             watching.result()
         await sending
     finally:
-        for task in (sending, watching):
-            task.cancel()
-        await asyncio.wait({sending, watching})
+        await cancel_and_wait(sending, watching)
 
 
 async def reject_malformed_request(

@@ -12,6 +12,7 @@ import tty
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from dray.errors import DrayError
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import ExecInput, TerminalSize
 
 if TYPE_CHECKING:
@@ -67,9 +68,7 @@ class AttachedTerminal:
         if self._saved_termios is not None:
             termios.tcsetattr(sys.stdin.fileno(), termios.TCSADRAIN, self._saved_termios)
         tasks = [task for task in (self._send_task, self._read_task) if task is not None]
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+        await cancel_and_wait(*tasks)
 
     def write_stdout(self, data: bytes) -> None:
         """Write the command's standard output."""

@@ -25,6 +25,7 @@ from dray.clock import Clock
 from dray.daemon.log import Logger, bind_log_fields
 from dray.errors import DrayError, InternalError, Unavailable
 from dray.retry import Backoff
+from dray.utils.timeouts import cancel_and_wait
 
 __all__ = [
     "BACKOFF_RESET_AFTER_S",
@@ -223,9 +224,7 @@ async def wait_for_first(*waits: Awaitable[Any]) -> dict[int, Any]:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         return {index: task.result() for index, task in enumerate(tasks) if task in done}
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+        await cancel_and_wait(*tasks)
 
 
 async def run_until_signal(

@@ -15,6 +15,7 @@ from dray.contexts.settings import ConnectionSettings
 from dray.contexts.store import ContextStore, config_directory
 from dray.deploy.client import ComposeClient, SyncComposeClient
 from dray.errors import DrayError
+from dray.utils.timeouts import cancel_and_wait
 
 __all__ = ["connect", "connect_async"]
 
@@ -52,8 +53,7 @@ async def connect_async(
         try:
             yield client
         finally:
-            refreshing.cancel()
-            await asyncio.wait({refreshing})
+            await cancel_and_wait(refreshing)
 
 
 async def _refresh_periodically(client: Client, settings: ConnectionSettings) -> None:

@@ -1,12 +1,11 @@
-"""A timeout for clean-up code, which may run in a task that is being cancelled."""
+"""Helps clean-up code, which may run in a task that is being cancelled."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
-
-__all__ = ["cleanup_timeout"]
+from typing import Any
 
 
 @contextlib.asynccontextmanager
@@ -26,3 +25,11 @@ async def cleanup_timeout(timeout_s: float) -> AsyncIterator[None]:
         if timeout.expired() and task.cancelling() <= earlier_cancellations:
             raise TimeoutError from error
         raise
+
+
+async def cancel_and_wait(*tasks: asyncio.Future[Any]) -> None:
+    """Cancel tasks and wait until they have ended; their errors are left for the caller."""
+    for task in tasks:
+        task.cancel()
+    if tasks:
+        await asyncio.wait(tasks)

@@ -21,7 +21,7 @@ from dray.scheduler.api.calls import Endpoint, abort_call
 from dray.scheduler.application.rpc import Routing
 from dray.scheduler.state.core.interfaces import LeaderInfo
 from dray.scheduler.state.environment import response_header
-from dray.scheduler.state.peers import cancel_and_wait
+from dray.utils.timeouts import cancel_and_wait
 
 FIRST_MESSAGE_TIMEOUT_S: Final = 10.0  # for the first message of a stream of requests
 _UPLOAD_SETTLE_S: Final = 0.1

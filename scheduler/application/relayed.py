@@ -16,7 +16,7 @@ from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.application.feature import Handlers
 from dray.scheduler.state.core.interfaces import Relay
 from dray.scheduler.state.core.lookup import find_node
-from dray.scheduler.state.peers import cancel_and_wait
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import ResponseHeader, User
 
 _V = TypeVar("_V")

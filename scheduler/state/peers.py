@@ -17,6 +17,7 @@ from dray.errors import DrayError, NotLeader, Unavailable
 from dray.names import id_bytes
 from dray.scheduler.state.core.interfaces import LeaderInfo
 from dray.scheduler.state.environment import ApiEnvironment
+from dray.utils.timeouts import cancel_and_wait
 
 FORWARD_TIMEOUT_S: Final = 3.0  # a new leader is elected within the lease TTL of 5 s
 _METHOD_PREFIX: Final = "/dray.api.v1.ClusterService/"
@@ -184,9 +185,3 @@ def _error_from_leader(failure: grpc.aio.AioRpcError) -> DrayError:
     ):
         return Unavailable(f"the leader does not respond: {error.message}", hint="try again")
     return error
-
-
-async def cancel_and_wait(task: asyncio.Task[Any]) -> None:
-    """Cancel a task and wait for its end."""
-    task.cancel()
-    await asyncio.wait({task})

@@ -18,6 +18,7 @@ from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound, ResourceExhausted
 from dray.images import abbreviate_digests, is_sent, registry_of
 from dray.model import GLOBAL_KINDS, PullPolicy
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import ImageFetch, SlotState
 
 if TYPE_CHECKING:
@@ -225,6 +226,4 @@ async def _gather_or_cancel(coroutines: Iterable[Coroutine[None, None, _T]]) -> 
     try:
         return await asyncio.gather(*tasks)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.wait(tasks)
+        await cancel_and_wait(*tasks)

@@ -30,6 +30,7 @@ from dray.scheduler.store.core.shared_environments import (
     environment_of,
     with_environment,
 )
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
     Node,
     ObjectChange,
@@ -140,9 +141,7 @@ class WatchHandler(Handlers):
             if done:
                 await self._environment.clock.sleep(_DEBOUNCE_S)
         finally:
-            for wait in waits:
-                wait.cancel()
-            await asyncio.wait(waits)
+            await cancel_and_wait(*waits)
 
 
 class _ObjectReader:

@@ -37,8 +37,8 @@ from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import Relay
 from dray.scheduler.state.core.lookup import find_node, find_service
-from dray.scheduler.state.peers import cancel_and_wait
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
     CopyOptions,
     CopyVolumeResponse,

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
@@ -28,6 +28,7 @@ from dray.scheduler.state.environment import ApiEnvironment, StateProvider
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.utils.backoff import Backoff
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
     LogLine,
     LogLines,
@@ -186,7 +187,7 @@ class LogMerger:
             if batch:
                 yield StreamLogsResponse(lines=tuple(batch))
         finally:
-            await _cancel_all(readers)
+            await cancel_and_wait(*readers)
 
     async def _follow_all_nodes(
         self, query: LogQuery, nodes: _QueriedNodes
@@ -204,7 +205,7 @@ class LogMerger:
                 else:
                     yield StreamLogsResponse(notices=(message,))
         finally:
-            await _cancel_all([reading])
+            await cancel_and_wait(reading)
 
     async def _run_node_followers(
         self, query: LogQuery, nodes: _QueriedNodes, shared: asyncio.Queue[LogLines | LogNotice]
@@ -343,7 +344,7 @@ async def _next_message(
         return await getting
     finally:
         if not getting.done():
-            await _cancel_all([getting])
+            await cancel_and_wait(getting)
 
 
 async def _load_next_lines(
@@ -356,13 +357,6 @@ async def _load_next_lines(
         elif message.lines:
             heads[number] = list(reversed(message.lines))
             return
-
-
-async def _cancel_all(tasks: Sequence[asyncio.Task[Any]]) -> None:
-    for task in tasks:
-        task.cancel()
-    if tasks:
-        await asyncio.wait(tasks)
 
 
 def _validate_query(state: ClusterState, query: LogQuery) -> ProjectRecord:

@@ -26,6 +26,7 @@ from dray.scheduler.leader.election.driver import Election
 from dray.scheduler.nodes.core.conditions import WITNESSES_NEEDED_FOR_SILENCE
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
 from dray.scheduler.store.mirror import StoreCache
+from dray.utils.timeouts import cancel_and_wait
 
 CONNECTION_REFUSED_REASON: Final = "its address refuses connections"
 CONNECT_TIMEOUT_S: Final = 2.0
@@ -62,8 +63,7 @@ async def watch_leader(
             try:
                 snapshot = await _wait_for_leader_change(mirror, leader, snapshot.revision)
             finally:
-                probing.cancel()
-                await asyncio.wait({probing})
+                await cancel_and_wait(probing)
         else:
             snapshot = await mirror.wait_changed(snapshot.revision)
 

@@ -20,6 +20,7 @@ from dray.scheduler.features.volumes.backups.node_jobs import run_node_job
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
 from dray.scheduler.state.environment import ApiEnvironment
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import BackupCredentials, TransferProgress
 
 SNAPSHOTS_MAX: Final = 200_000  # in one listing
@@ -171,8 +172,7 @@ class Activity:
         self.users_by_target[target] += 1
         try:
             if (expiry := self.expiry_tasks.get(target)) is not None:
-                expiry.cancel()
-                await asyncio.wait({expiry})
+                await cancel_and_wait(expiry)
             yield
         finally:
             self.users_by_target[target] -= 1

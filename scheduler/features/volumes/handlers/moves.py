@@ -47,6 +47,7 @@ from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
+from dray.utils.polling import poll
 from dray.views import (
     CancelVolumeOperationResponse,
     ListReplicatedVolumesResponse,
@@ -256,14 +257,12 @@ async def _preview_recovery(
 ) -> Takeover:
     """Return the replica that would be promoted, once the old node's lease has expired."""
     term = calls.leader.term
-    deadline_s = term.clock.monotonic_s() + LEASE_WAIT_S
-    while True:
+    async for _ in poll(term.clock, _POLL_INTERVAL_S, LEASE_WAIT_S):
         group = term.refresh(view := term.view(), group)
         check_lost(view, group)
         try:
             return await calls.leader.failover.preview(group, node_id)
-        except Unavailable:
-            if term.clock.monotonic_s() > deadline_s:
-                raise
+        except Unavailable as error:
+            last_error = error
         emit(PromoteReplicaResponse(progress=TransferProgress("checking the replicas")))
-        await term.clock.sleep(_POLL_INTERVAL_S)
+    raise last_error
