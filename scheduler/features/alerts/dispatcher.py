@@ -36,8 +36,7 @@ GROUP_WAIT_S: Final = 5.0
 GROUP_WAIT_MAX_S: Final = 25.0  # while other problems are about to open
 MESSAGE_INTERVAL_MIN_S: Final = 30.0
 HEARTBEAT_INTERVAL_S: Final = 60.0
-RETRY_INTERVAL_MIN_S: Final = 5.0
-RETRY_INTERVAL_MAX_S: Final = 300.0
+RETRY_BACKOFF: Final = Backoff(first_s=5.0, max_s=300.0)
 FAILURE_GRACE_S: Final = 120.0
 SENDS_MAX: Final = 4  # at once; each is a process of about 60 MB
 
@@ -137,7 +136,7 @@ class AlertDispatcher:
         except DrayError as error:
             log.warning("alert not sent", target=target.name, error=error.message)
             delivery.error, delivery.failures = error.message, delivery.failures + 1
-            delay_s = Backoff(RETRY_INTERVAL_MIN_S, RETRY_INTERVAL_MAX_S).step_s(delivery.failures)
+            delay_s = RETRY_BACKOFF.step_s(delivery.failures)
             if target.is_heartbeat:
                 delay_s = min(delay_s, HEARTBEAT_INTERVAL_S)
         else:

@@ -20,6 +20,7 @@ from dray.scheduler.features.alerts.core.messages import TEST_MESSAGE, build_mes
 from dray.scheduler.features.alerts.sender import identify_service, send_message
 from dray.scheduler.features.projects.core import problems as services
 from dray.scheduler.store.core.keys import alert_target_key
+from dray.utils.backoff import Backoff
 from dray.views import AlertTarget, LogLine, LogLines, Problem
 from tests.builders import a_node, a_service, a_slot, a_task, task_id
 from tests.contract.client.rig import FakeRelay, cluster, project_of, running
@@ -82,7 +83,8 @@ def quick(monkeypatch):
     monkeypatch.setattr(loop, "POLL_INTERVAL_S", 0.02)
     monkeypatch.setattr(services, "CRASH_LOOP_GRACE_S", 0.0)
     monkeypatch.setattr(tracking, "RECOVERY_S", 0.01)
-    for name in ("GROUP_WAIT_S", "MESSAGE_INTERVAL_MIN_S", "RETRY_INTERVAL_MIN_S"):
+    monkeypatch.setattr(dispatcher, "RETRY_BACKOFF", Backoff(0.001, 0.001))
+    for name in ("GROUP_WAIT_S", "MESSAGE_INTERVAL_MIN_S"):
         monkeypatch.setattr(dispatcher, name, 0.0)
 
 
