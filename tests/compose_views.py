@@ -6,14 +6,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from dray.compose.project import ConversionResult, to_project
-from dray.compose.project.reader import Path
-from dray.compose.types import Position
+from dray.compose.types import KeyPath, Position
 from dray.model import ServiceSpec
 
 __all__ = ["View", "a_config", "project_of", "service_of"]
 
 
-class _AnyContent(dict[Path, bytes]):
+class _AnyContent(dict[KeyPath, bytes]):
     """Content for every path: as if each file could be read."""
 
     def get(self, key: object, default: object = None) -> bytes:
@@ -26,12 +25,12 @@ class View:
     """A canonical project with no files behind it."""
 
     config: Mapping[str, object]
-    contents: Mapping[Path, bytes] = field(default_factory=_AnyContent)
+    contents: Mapping[KeyPath, bytes] = field(default_factory=_AnyContent)
     environments: Mapping[str, Mapping[str, str | None]] = field(default_factory=dict)
-    skipped_contents: frozenset[Path] = frozenset()
-    read_failures: Mapping[Path, tuple[str, str]] = field(default_factory=dict)
+    skipped_contents: frozenset[KeyPath] = frozenset()
+    read_failures: Mapping[KeyPath, tuple[str, str]] = field(default_factory=dict)
 
-    def position_of(self, path: Path) -> Position | None:
+    def position_of(self, path: KeyPath) -> Position | None:
         """Return no position: nothing comes from a file."""
         return None
 
@@ -46,7 +45,7 @@ def project_of(
     config: Mapping[str, object],
     *,
     allow_ignored: bool = False,
-    contents: Mapping[Path, bytes] | None = None,
+    contents: Mapping[KeyPath, bytes] | None = None,
     environments: Mapping[str, Mapping[str, str | None]] | None = None,
 ) -> ConversionResult:
     """Convert a canonical project."""

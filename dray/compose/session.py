@@ -20,7 +20,6 @@ from dray.compose.parse.interpolate import VariableLookup, interpolate_tree
 from dray.compose.parse.redaction import Redactor
 from dray.compose.parse.sops import is_encrypted
 from dray.compose.parse.tree import (
-    KeyPath,
     LoadAborted,
     MarkedDict,
     ProblemCollector,
@@ -38,6 +37,7 @@ from dray.compose.types import (
     COMPOSE_BYTES_MAX,
     PROBLEMS_MAX,
     FileSystem,
+    KeyPath,
     LoadRequest,
     Position,
     Problem,

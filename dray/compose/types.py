@@ -5,7 +5,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeAlias
 
 from dray.model import ProjectSpec, StringMap
 
@@ -36,6 +36,7 @@ CONFIG_OR_SECRET_BYTES_MAX: Final = 500_000
 
 PROBLEMS_MAX: Final = 100
 """Problems reported per load."""
+KeyPath: TypeAlias = tuple[str | int, ...]
 
 
 class FileSystem(Protocol):
@@ -223,3 +224,14 @@ class Rejected:
     """
 
     problems: tuple[Problem, ...]
+
+
+def format_key_path(path: KeyPath) -> str:
+    """Format a key path: services.web.ports[0]."""
+    text = ""
+    for part in path:
+        if isinstance(part, int):
+            text += f"[{part}]"
+        else:
+            text += f".{part}" if text else part
+    return text

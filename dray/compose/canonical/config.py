@@ -18,7 +18,6 @@ from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX
 from dray.compose.parse.interpolate import InterpolationError, substitute_variables
 from dray.compose.parse.redaction import Redactor
 from dray.compose.parse.tree import (
-    KeyPath,
     LoadAborted,
     MarkedDict,
     MarkedList,
@@ -32,6 +31,7 @@ from dray.compose.session import FILES_MAX, LoadSession, MalformedEnvFallback
 from dray.compose.types import (
     SERVICE_COMPLETED_CONDITION,
     FileSystem,
+    KeyPath,
     LoadRequest,
     Position,
     Problem,

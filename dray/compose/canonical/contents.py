@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, require_resolver
 from dray.compose.parse.sops import is_encrypted
-from dray.compose.parse.tree import KeyPath, MarkedDict, mark_at
+from dray.compose.parse.tree import MarkedDict, mark_at
 from dray.compose.session import LoadSession
-from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX, SecretScope
+from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX, KeyPath, SecretScope
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
 
 _KEEP_ENCRYPTED_HINT: Final = "if the container decrypts it, add `x-dray: {decrypt: false}`"

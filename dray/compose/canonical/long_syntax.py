@@ -15,8 +15,9 @@ from dray.compose.canonical.short_syntax import (
     parse_volume,
 )
 from dray.compose.parse.scalars import format_scalar
-from dray.compose.parse.tree import KeyPath, MarkedDict, MarkedList, ProblemCollector, with_marks
+from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, with_marks
 from dray.compose.session import LoadSession
+from dray.compose.types import KeyPath
 
 __all__ = ["expand_service_syntax", "expand_short_syntax", "fill_defaults"]
 

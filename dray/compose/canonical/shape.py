@@ -14,9 +14,10 @@ from typing import Any, Final, TypeAlias
 from dray.compose.canonical.short_syntax import ShortSyntaxError, split_command
 from dray.compose.parse.interpolate import parse_boolean, parse_float, parse_integer
 from dray.compose.parse.scalars import format_scalar
-from dray.compose.parse.tree import KeyPath, MarkedDict, MarkedList, ProblemCollector, SourceMark
+from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, SourceMark
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE
 from dray.compose.schema.value_types import ValueType
+from dray.compose.types import KeyPath
 from dray.errors import DrayError
 from dray.units import parse_bytes, parse_duration
 

@@ -2,21 +2,11 @@
 
 from __future__ import annotations
 
-import ipaddress
 import posixpath
 import re
 from typing import Any, Final
 
-__all__ = [
-    "ShortSyntaxError",
-    "is_ip_address",
-    "is_windows_path",
-    "parse_device",
-    "parse_ports",
-    "parse_volume",
-    "seccomp_profile_path",
-    "split_command",
-]
+from dray.addresses import is_ip
 
 PORT_MAX: Final = 65_535
 _PORT_RANGE_PATTERN = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", re.ASCII)
@@ -27,15 +17,6 @@ _WINDOWS_DRIVE_PATTERN = re.compile(r"[a-zA-Z]:")
 
 class ShortSyntaxError(Exception):
     """Invalid short syntax; the message says why."""
-
-
-def is_ip_address(text: str) -> bool:
-    """Return whether a string is an IPv4 or IPv6 address."""
-    try:
-        ipaddress.ip_address(text)
-    except ValueError:
-        return False
-    return "%" not in text
 
 
 def _parse_port_range(text: str, role: str, spec: str) -> tuple[int, int]:
@@ -93,7 +74,7 @@ def _parse_host_ip(address: str, spec: str) -> str:
         return ""
     is_bracketed = address.startswith("[") and address.endswith("]")
     bare = address[1:-1] if is_bracketed else address
-    if not is_ip_address(bare):
+    if not is_ip(bare):
         raise ShortSyntaxError(f"{spec!r} has no valid address: {address!r}")
     if ":" in bare and not is_bracketed:
         raise ShortSyntaxError(f"{spec!r} has an IPv6 address without brackets: write [{bare}]")

@@ -26,9 +26,8 @@ from dray.compose.checks.exposure import (
     route_problem,
 )
 from dray.compose.checks.placeholders import find_placeholder_errors
-from dray.compose.project.extensions.xdray import suggest_alternative
 from dray.compose.schema.support import find_unapplied_keys
-from dray.compose.schema.xdray_keys import X_DRAY_KEY
+from dray.compose.schema.xdray_keys import X_DRAY_KEY, suggest_alternative
 from dray.model import (
     GLOBAL_KINDS,
     AffinityTarget,
@@ -52,8 +51,8 @@ _VOLUME_NAME_PATTERN: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]+")
 _HTTP_URL_PATTERN: Final = re.compile(r"https?://[^\s/@?#]+(/[^\s?#]*)?")
 _SUBNET_HINT: Final = "write `ipam: {{config: [{{subnet: 10.5.0.0/24}}]}}` under networks.{0}"
 
-STEPS_MAX: Final = 20
-PAUSE_MAX_S: Final = 2_592_000.0  # 30 days
+CANARY_STEPS_MAX: Final = 20
+CANARY_PAUSE_MAX_S: Final = 2_592_000.0  # 30 days
 
 
 class ValidationProblem(NamedTuple):
@@ -477,12 +476,16 @@ def canary_problems(service: ServiceSpec) -> Iterator[tuple[tuple[str, ...], str
         yield (key,), "a singleton never runs two revisions at once", "remove one of them"
     elif reason := stop_first_reason(service):
         yield (key,), f"two revisions cannot run side by side: {reason}", "remove one of them"
-    if len(canary.steps) > STEPS_MAX:
-        yield (key, "steps"), f"has {len(canary.steps)} entries; the limit is {STEPS_MAX}", ""
+    if len(canary.steps) > CANARY_STEPS_MAX:
+        yield (
+            (key, "steps"),
+            f"has {len(canary.steps)} entries; the limit is {CANARY_STEPS_MAX}",
+            "",
+        )
     elif any(step >= next_step for step, next_step in pairwise((0, *canary.steps, 101))):
         message = f"{[*canary.steps]} are not increasing numbers from 1 to 100"
         yield (key, "steps"), message, "write [5, 25, 50]"
-    if not 1 <= canary.pause_s <= PAUSE_MAX_S:
+    if not 1 <= canary.pause_s <= CANARY_PAUSE_MAX_S:
         yield (key, "pause"), "must be between 1s and 30 days", "write 5m"
     if not 0 <= canary.error_percent <= 100:
         yield (key, "error_percent"), "must be between 0 and 100", "write 1"

@@ -13,8 +13,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dray.compose.project.extensions.schedule import expand_shorthand
-from dray.compose.project.extensions.xdray import suggest_alternative
-from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX
+from dray.compose.schema.xdray_keys import BACKUPS_KEPT_MAX, suggest_alternative
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,

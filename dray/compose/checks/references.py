@@ -11,11 +11,11 @@ import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from dray.addresses import is_ip
 from dray.compose.canonical.contents import get_option
-from dray.compose.canonical.short_syntax import is_ip_address
-from dray.compose.parse.tree import KeyPath, MarkedDict, ProblemCollector, format_key_path, mark_at
+from dray.compose.parse.tree import MarkedDict, ProblemCollector, mark_at
 from dray.compose.schema.structure import did_you_mean
-from dray.compose.types import Position, Problem
+from dray.compose.types import KeyPath, Position, Problem, format_key_path
 
 _SERVICE_PREFIX: Final = "service:"
 
@@ -73,7 +73,7 @@ def _check_content_source(
 def _check_service_entries(service: MarkedDict, path: KeyPath, problems: ProblemCollector) -> None:
     for index, port in enumerate(service.get("ports") or ()):
         address = port.get("host_ip") if isinstance(port, MarkedDict) else None
-        if address is not None and not is_ip_address(address):
+        if address is not None and not is_ip(address):
             where = (*path, "ports", index, "host_ip")
             problems.add(port.get_mark("host_ip"), where, f"{address!r} is not an address")
         if not isinstance(port, MarkedDict | str):

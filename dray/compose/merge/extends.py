@@ -16,7 +16,6 @@ from dray.compose.merge.overlay import (
 )
 from dray.compose.merge.paths import make_absolute, resolve_service_paths
 from dray.compose.parse.tree import (
-    KeyPath,
     LoadAborted,
     MarkedDict,
     UnreadableFile,
@@ -26,6 +25,7 @@ from dray.compose.parse.tree import (
 )
 from dray.compose.schema.structure import describe_value, did_you_mean
 from dray.compose.session import LoadSession
+from dray.compose.types import KeyPath
 
 __all__ = ["ServiceFile", "resolve_extends"]
 

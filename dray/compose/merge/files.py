@@ -24,17 +24,11 @@ from dray.compose.merge.overlay import (
     remove_reset_paths,
 )
 from dray.compose.merge.paths import make_absolute, resolve_paths
-from dray.compose.parse.tree import (
-    KeyPath,
-    LoadAborted,
-    MarkedDict,
-    MarkedList,
-    SourceMark,
-    UnreadableFile,
-)
+from dray.compose.parse.tree import LoadAborted, MarkedDict, MarkedList, SourceMark, UnreadableFile
 from dray.compose.parse.yaml_text import Document
 from dray.compose.schema.structure import check_section, check_structure, describe_value
 from dray.compose.session import LoadSession
+from dray.compose.types import KeyPath
 from dray.model import ONLY_BY_HAND
 
 INCLUDE_DEPTH_MAX: Final = 20  # files that include one another in a row

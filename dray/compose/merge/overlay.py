@@ -11,16 +11,10 @@ from typing import Any, Final, TypeAlias
 
 from dray.compose.canonical.short_syntax import ShortSyntaxError, parse_volume
 from dray.compose.parse.scalars import format_scalar
-from dray.compose.parse.tree import (
-    KeyPath,
-    MarkedDict,
-    MarkedList,
-    ProblemCollector,
-    SourceMark,
-    with_marks,
-)
+from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, SourceMark, with_marks
 from dray.compose.schema.keys import find_type, walk_types
 from dray.compose.schema.value_types import ListItemKeyKind, MergeRule
+from dray.compose.types import KeyPath
 
 __all__ = [
     "deduplicate_lists",

@@ -11,8 +11,9 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.compose.parse.tree import KeyPath, MarkedDict, MarkedList, ProblemCollector, SourceMark
+from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, SourceMark
 from dray.compose.schema.keys import walk_types
+from dray.compose.types import KeyPath
 
 __all__ = [
     "InterpolationError",

@@ -13,10 +13,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
-from dray.compose.types import PROBLEMS_MAX, Position, Problem
+from dray.compose.types import PROBLEMS_MAX, KeyPath, Position, Problem, format_key_path
 
 SourceMark: TypeAlias = tuple[str, int, int]
-KeyPath: TypeAlias = tuple[str | int, ...]
 
 _PATH_SEPARATOR_PATTERN = re.compile(r"[.\[]")
 _LIST_INDEX_PATTERN = re.compile(r"(\[[0-9]{1,9}\])")
@@ -320,17 +319,6 @@ def _position_sort_key(problem: Problem) -> tuple[bool, str, int, int, str]:
     if position is None:
         return (False, "", 0, 0, problem.path)
     return (True, position.file, position.line, position.column, problem.path)
-
-
-def format_key_path(path: KeyPath) -> str:
-    """Format a key path: services.web.ports[0]."""
-    text = ""
-    for part in path:
-        if isinstance(part, int):
-            text += f"[{part}]"
-        else:
-            text += f".{part}" if text else part
-    return text
 
 
 def deep_copy(value: Any) -> Any:

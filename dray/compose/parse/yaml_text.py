@@ -15,7 +15,6 @@ from dray.compose.parse.scalars import parse_plain_scalar, parse_tagged_scalar
 from dray.compose.parse.tree import (
     LINE_END_PATTERN,
     DecodingError,
-    KeyPath,
     LoadAborted,
     MarkedDict,
     MarkedList,
@@ -24,6 +23,7 @@ from dray.compose.parse.tree import (
     decode_text,
     deep_copy,
 )
+from dray.compose.types import KeyPath
 
 # Values of all files of a project, with aliases and `extends` written out: 2,000 services of 100
 # values each, which load in about ten seconds.

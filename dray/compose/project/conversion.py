@@ -19,7 +19,7 @@ from dray.compose.project.files import (
     skip_if_content_missing,
 )
 from dray.compose.project.networks import convert_network
-from dray.compose.project.reader import CanonicalView, ConfigCursor, ConversionState, Path
+from dray.compose.project.reader import CanonicalView, ConfigCursor, ConversionState
 from dray.compose.project.rewrites.container_references import rewrite_references
 from dray.compose.project.rewrites.placeholders import (
     flag_templated_services,
@@ -37,7 +37,7 @@ from dray.compose.schema.support import (
 )
 from dray.compose.schema.value_types import SupportStatus
 from dray.compose.schema.xdray_keys import X_DRAY_KEY
-from dray.compose.types import Build, Position, Problem
+from dray.compose.types import Build, KeyPath, Position, Problem
 from dray.errors import DrayError
 from dray.model import MountKind, ProjectSpec, ServiceSpec, UpdateOrder
 from dray.names import check_project_name, dns_label
@@ -58,7 +58,7 @@ class _RewrittenConfigView:
     config: Mapping[str, object]
 
     @property
-    def contents(self) -> Mapping[Path, bytes]:
+    def contents(self) -> Mapping[KeyPath, bytes]:
         return self.view.contents
 
     @property
@@ -66,14 +66,14 @@ class _RewrittenConfigView:
         return self.view.environments
 
     @property
-    def skipped_contents(self) -> frozenset[Path]:
+    def skipped_contents(self) -> frozenset[KeyPath]:
         return self.view.skipped_contents
 
     @property
-    def read_failures(self) -> Mapping[Path, tuple[str, str]]:
+    def read_failures(self) -> Mapping[KeyPath, tuple[str, str]]:
         return self.view.read_failures
 
-    def position_of(self, path: Path) -> Position | None:
+    def position_of(self, path: KeyPath) -> Position | None:
         return self.view.position_of(path)
 
 

@@ -10,29 +10,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeAlias, TypeVar
+from typing import Final, Protocol, TypeVar
 
-from dray.compose.types import Position, Problem
+from dray.compose.types import PROBLEMS_MAX, KeyPath, Position, Problem, format_key_path
 from dray.errors import DrayError
 from dray.model import StringMap, string_map
 from dray.units import parse_bytes, parse_cpus, parse_duration
 
-__all__ = [
-    "PROBLEMS_MAX",
-    "CanonicalView",
-    "ConfigCursor",
-    "ConversionState",
-    "Path",
-    "PathSegment",
-    "format_path",
-]
-
-PathSegment: TypeAlias = "str | int"
-Path: TypeAlias = tuple[PathSegment, ...]
-
 _Number = TypeVar("_Number", int, float)
 
-PROBLEMS_MAX: Final = 100  # problems of one kind that are reported
 _INT64_MAX: Final = 2**63 - 1  # int64 on the wire and in Docker's API
 
 
@@ -53,31 +39,20 @@ class CanonicalView(Protocol):
     def config(self) -> Mapping[str, object]: ...  # noqa: D102
 
     @property
-    def contents(self) -> Mapping[Path, bytes]: ...  # noqa: D102
+    def contents(self) -> Mapping[KeyPath, bytes]: ...  # noqa: D102
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]: ...  # noqa: D102
 
     @property
-    def skipped_contents(self) -> frozenset[Path]: ...  # noqa: D102
+    def skipped_contents(self) -> frozenset[KeyPath]: ...  # noqa: D102
 
     @property
-    def read_failures(self) -> Mapping[Path, tuple[str, str]]: ...  # noqa: D102
+    def read_failures(self) -> Mapping[KeyPath, tuple[str, str]]: ...  # noqa: D102
 
-    def position_of(self, path: Path) -> Position | None:
+    def position_of(self, path: KeyPath) -> Position | None:
         """Return the source position of a path, or of its nearest ancestor."""
         ...
-
-
-def format_path(path: Path) -> str:
-    """Format a key path: `services.web.ports[0]`."""
-    text = ""
-    for step in path:
-        if isinstance(step, int):
-            text += f"[{step}]"
-        else:
-            text += f".{step}" if text else step
-    return text
 
 
 @dataclass(slots=True)
@@ -97,37 +72,37 @@ class ConversionState:
     """
 
     canonical: CanonicalView
-    dropped_paths: frozenset[Path] = frozenset()
-    read_paths: set[Path] = field(default_factory=set)
-    error_paths: set[Path] = field(default_factory=set)
-    error_paths_and_ancestors: set[Path] = field(default_factory=set)
+    dropped_paths: frozenset[KeyPath] = frozenset()
+    read_paths: set[KeyPath] = field(default_factory=set)
+    error_paths: set[KeyPath] = field(default_factory=set)
+    error_paths_and_ancestors: set[KeyPath] = field(default_factory=set)
     deploy_errors: list[Problem] = field(default_factory=list)
     load_errors: list[Problem] = field(default_factory=list)
     ignored_key_warnings: list[Problem] = field(default_factory=list)
 
-    def make_problem(self, path: Path, message: str, hint: str = "") -> Problem:
+    def make_problem(self, path: KeyPath, message: str, hint: str = "") -> Problem:
         """Return a problem with the position of a path."""
-        return Problem(self.canonical.position_of(path), format_path(path), message, hint)
+        return Problem(self.canonical.position_of(path), format_key_path(path), message, hint)
 
     @property
     def has_too_many_errors(self) -> bool:
         """Whether the limit of reported errors is reached."""
         return len(self.load_errors) >= PROBLEMS_MAX
 
-    def is_dropped(self, path: Path) -> bool:
+    def is_dropped(self, path: KeyPath) -> bool:
         """Return whether a path, or one above it, is left out."""
         return any(path[:length] in self.dropped_paths for length in range(1, len(path) + 1))
 
-    def has_error_at(self, path: Path) -> bool:
+    def has_error_at(self, path: KeyPath) -> bool:
         """Return whether a path, or one above it, has a fault or a problem."""
         return any(path[:length] in self.error_paths for length in range(1, len(path) + 1))
 
-    def record_error_path(self, path: Path) -> None:
+    def record_error_path(self, path: KeyPath) -> None:
         """Record that a path has a fault or a problem."""
         self.error_paths.add(path)
         self.error_paths_and_ancestors.update(path[:length] for length in range(len(path) + 1))
 
-    def find_unread_paths(self, value: object, path: Path = ()) -> Iterator[Path]:
+    def find_unread_paths(self, value: object, path: KeyPath = ()) -> Iterator[KeyPath]:
         """Yield the path of every unread scalar below `path`."""
         if path in self.read_paths or path in self.dropped_paths:
             return
@@ -151,12 +126,12 @@ class ConfigCursor:
     state: ConversionState
     value: object
     _parent: ConfigCursor | None = None
-    _key_or_index: PathSegment = ""
+    _key_or_index: str | int = ""
 
     @property
-    def path(self) -> Path:
+    def path(self) -> KeyPath:
         """The key path from the root."""
-        steps: list[PathSegment] = []
+        steps: list[str | int] = []
         cursor = self
         while cursor._parent is not None:
             steps.append(cursor._key_or_index)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-from dray.compose.project.reader import Path
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE
 from dray.compose.schema.support import find_key_support
 from dray.compose.schema.value_types import NAME_PATTERN, KeySupport, SupportStatus, ValueType
@@ -25,6 +24,7 @@ from dray.compose.schema.xdray_keys import (
     KeySpec,
     XDrayValueKind,
 )
+from dray.compose.types import KeyPath
 
 Json: TypeAlias = "bool | int | float | str | list[Json] | dict[str, Json] | None"
 Schema: TypeAlias = "dict[str, Json]"
@@ -66,7 +66,7 @@ def describe_support(row: KeySupport) -> str:
 class _SchemaBuilder:
     """Builds schemas from key definitions, with each key's support status as description."""
 
-    def value_schema(self, value_type: ValueType, path: Path) -> Schema:
+    def value_schema(self, value_type: ValueType, path: KeyPath) -> Schema:
         """Return the schema of what may stand at a path of a file."""
         types = [_JSON_TYPE_NAMES[scalar] for scalar in value_type.scalars]
         schema: Schema = {}
@@ -84,7 +84,7 @@ class _SchemaBuilder:
         _add_value_constraints(schema, value_type)
         return schema
 
-    def mapping_schema(self, value_type: ValueType, path: Path) -> Schema:
+    def mapping_schema(self, value_type: ValueType, path: KeyPath) -> Schema:
         """Return the part of a schema that is about keys."""
         schema: Schema = {}
         if value_type.fields is not None:
@@ -106,14 +106,14 @@ class _SchemaBuilder:
                 schema["propertyNames"] = {"pattern": f"^({NAME_PATTERN}|x-.*)$"}
         return schema
 
-    def with_description(self, schema: Schema, path: Path) -> Schema:
+    def with_description(self, schema: Schema, path: KeyPath) -> Schema:
         """Return a key's schema with how it is treated."""
         row = find_key_support(path)
         if row is None:
             return schema
         return {"description": describe_support(row), **schema}
 
-    def x_dray_property(self, path: Path) -> Schema:
+    def x_dray_property(self, path: KeyPath) -> Schema:
         """Return `x-dray` where files can have it: at the top, in services, mounts, resources."""
         key_specs: tuple[KeySpec, ...]
         match path:
@@ -134,7 +134,7 @@ class _SchemaBuilder:
             )
         }
 
-    def x_dray_mapping_schema(self, key_specs: tuple[KeySpec, ...], path: Path) -> Schema:
+    def x_dray_mapping_schema(self, key_specs: tuple[KeySpec, ...], path: KeyPath) -> Schema:
         """Return the schema of a mapping of `x-dray`."""
         schema: Schema = {
             "type": "object",
@@ -150,7 +150,7 @@ class _SchemaBuilder:
         required: list[Json] = [key_spec.name for key_spec in key_specs if key_spec.required]
         return schema | ({"required": required} if required else {})
 
-    def x_dray_value_schema(self, key_spec: KeySpec, path: Path) -> Schema:
+    def x_dray_value_schema(self, key_spec: KeySpec, path: KeyPath) -> Schema:
         """Return the schema of one `x-dray` key's value."""
         match key_spec.kind:
             case XDrayValueKind.BOOLEAN:

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
 from dray.compose.parse.tree import (
-    KeyPath,
     MarkedDict,
     MarkedList,
     ProblemCollector,
@@ -22,6 +21,7 @@ from dray.compose.parse.tree import (
 )
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE
 from dray.compose.schema.value_types import NAME_PATTERN, ValueType
+from dray.compose.types import KeyPath
 
 __all__ = ["check_section", "check_structure", "describe_value", "did_you_mean"]
 

@@ -16,7 +16,6 @@ from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from typing import Final
 
-from dray.compose.project.reader import Path, PathSegment
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE, WINDOWS_ONLY_REASON, ValueType
 from dray.compose.schema.value_types import KeySupport, SupportStatus, ValueSupport
 from dray.compose.schema.xdray_keys import (
@@ -28,8 +27,8 @@ from dray.compose.schema.xdray_keys import (
     KeySpec,
     XDrayValueKind,
 )
+from dray.compose.types import KeyPath
 
-_SERVICE_PATH_PREFIX: Final = "services.*."
 _UNMANAGED_CONTAINER_REASON: Final = (
     "dray does not manage the other container, and it may be on another node"
 )
@@ -106,14 +105,14 @@ def _derive_key_support(
 
 def _canonical_only_key_support() -> list[KeySupport]:
     """Return rows for entries and list items, and for keys that only a canonical config has."""
-    blkio = _SERVICE_PATH_PREFIX + "blkio_config."
+    blkio = "services.*.blkio_config."
     paths = [
         *(
             f"{section}.*"
             for section in ("services", "jobs", "networks", "volumes", "configs", "secrets")
         ),
         *(
-            _SERVICE_PATH_PREFIX + key
+            f"services.*.{key}"
             for key in ("networks.*", "networks.default", "ports[]", "volumes[]")
         ),
         "secrets.*.content",
@@ -154,12 +153,12 @@ KEY_SUPPORT_TABLE: Final[tuple[KeySupport, ...]] = (
             *_x_dray_key_support(f"{section}.*.x-dray", RESOURCE_KEYS_BY_SECTION[section]),
         )
     ),
-    KeySupport(_SERVICE_PATH_PREFIX + "x-dray", reason="dray's service settings"),
-    *_x_dray_key_support(_SERVICE_PATH_PREFIX + "x-dray", SERVICE_KEYS),
-    KeySupport(_SERVICE_PATH_PREFIX + "volumes[].x-dray", reason="dray's settings of a bind mount"),
-    *_x_dray_key_support(_SERVICE_PATH_PREFIX + "volumes[].x-dray", MOUNT_KEYS),
+    KeySupport("services.*.x-dray", reason="dray's service settings"),
+    *_x_dray_key_support("services.*.x-dray", SERVICE_KEYS),
+    KeySupport("services.*.volumes[].x-dray", reason="dray's settings of a bind mount"),
+    *_x_dray_key_support("services.*.volumes[].x-dray", MOUNT_KEYS),
     KeySupport(
-        _SERVICE_PATH_PREFIX + "x-ports",
+        "services.*.x-ports",
         reason="Uncloud's form of x-dray.ingress; with @host, of ports in mode host",
     ),
 )
@@ -180,54 +179,54 @@ def _unsupported_values(
 _SINGLE_GPU_REASON: Final = "without a number, a container gets one GPU"
 
 VALUE_SUPPORT_TABLE: Final[tuple[ValueSupport, ...]] = (
-    _supported_values(_SERVICE_PATH_PREFIX + "deploy.mode", "global"),
-    _supported_values(_SERVICE_PATH_PREFIX + "deploy.mode", "replicated-job global-job"),
-    _supported_values(_SERVICE_PATH_PREFIX + "deploy.endpoint_mode", "dnsrr"),
-    _supported_values(_SERVICE_PATH_PREFIX + "ports[]", "host", key="mode"),
-    _supported_values(_SERVICE_PATH_PREFIX + "pull_policy", "build"),
+    _supported_values("services.*.deploy.mode", "global"),
+    _supported_values("services.*.deploy.mode", "replicated-job global-job"),
+    _supported_values("services.*.deploy.endpoint_mode", "dnsrr"),
+    _supported_values("services.*.ports[]", "host", key="mode"),
+    _supported_values("services.*.pull_policy", "build"),
     _unsupported_values(
         "networks.*.driver",
         "macvlan ipvlan host",
         "containers get no address on the node's network",
         "remove it, and publish ports or write network_mode: host",
     ),
-    _supported_values(_SERVICE_PATH_PREFIX + "network_mode", "host none"),
-    _supported_values(_SERVICE_PATH_PREFIX + "network_mode", "service:*"),
+    _supported_values("services.*.network_mode", "host none"),
+    _supported_values("services.*.network_mode", "service:*"),
     _unsupported_values(
-        _SERVICE_PATH_PREFIX + "network_mode",
+        "services.*.network_mode",
         "container:*",
         _UNMANAGED_CONTAINER_REASON,
         "use a service from this file, or use a network",
         is_vital=True,
     ),
     ValueSupport(
-        _SERVICE_PATH_PREFIX + "network_mode",
+        "services.*.network_mode",
         ("*",),
         KeySupport(
-            _SERVICE_PATH_PREFIX + "network_mode",
+            "services.*.network_mode",
             reason="the network of that name, as an external one under `networks:`",
         ),
     ),
-    *(_supported_values(_SERVICE_PATH_PREFIX + key, "service:*") for key in ("ipc", "pid")),
+    *(_supported_values(f"services.*.{key}", "service:*") for key in ("ipc", "pid")),
     *(
         _unsupported_values(
-            _SERVICE_PATH_PREFIX + key,
+            f"services.*.{key}",
             "container:*",
             _UNMANAGED_CONTAINER_REASON,
             f"use a service from this file, or remove {key}",
         )
         for key in ("ipc", "pid")
     ),
-    _supported_values(_SERVICE_PATH_PREFIX + "volumes[]", "tmpfs image", key="type"),
+    _supported_values("services.*.volumes[]", "tmpfs image", key="type"),
     _unsupported_values(
-        _SERVICE_PATH_PREFIX + "volumes[]",
+        "services.*.volumes[]",
         "npipe",
         WINDOWS_ONLY_REASON,
         "use a bind mount",
         key="type",
     ),
     _unsupported_values(
-        _SERVICE_PATH_PREFIX + "volumes[]",
+        "services.*.volumes[]",
         "cluster",
         "dray has no CSI volumes",
         "use a volume with a driver",
@@ -241,8 +240,8 @@ VALUE_SUPPORT_TABLE: Final[tuple[ValueSupport, ...]] = (
             "count",
         )
         for path in (
-            _SERVICE_PATH_PREFIX + "gpus[]",
-            _SERVICE_PATH_PREFIX + "deploy.resources.reservations.devices[]",
+            "services.*.gpus[]",
+            "services.*.deploy.resources.reservations.devices[]",
         )
     ),
     ENCRYPTED_OPTION,
@@ -266,7 +265,7 @@ class _TrieNode:
             branch = branch.children.setdefault(step, _TrieNode())
         return branch
 
-    def child(self, step: PathSegment) -> _TrieNode | None:
+    def child(self, step: str | int) -> _TrieNode | None:
         """Return the branch below for a key or an index of a file."""
         if isinstance(step, int):
             return self.children.get(_LIST_ITEM_SEGMENT)
@@ -300,7 +299,7 @@ class UnappliedKey:
         support: Its treatment.
     """
 
-    path: Path
+    path: KeyPath
     support: KeySupport
 
     @property
@@ -331,12 +330,12 @@ class UnappliedKey:
         return self.support.alternative
 
 
-def unknown_key_at(path: Path) -> UnappliedKey:
+def unknown_key_at(path: KeyPath) -> UnappliedKey:
     """Return the finding for an unknown or unread key."""
     return UnappliedKey(path, _UNKNOWN_KEY_SUPPORT)
 
 
-def find_key_support(path: Path) -> KeySupport | None:
+def find_key_support(path: KeyPath) -> KeySupport | None:
     """Return the treatment of a file's path: its own row, or that of the nearest key above it."""
     branch, row = _SUPPORT_TRIE, None
     for step in path:
@@ -361,7 +360,7 @@ def find_unapplied_keys(config: Mapping[str, object]) -> list[UnappliedKey]:
     return list(_check_children(config, (), _SUPPORT_TRIE))
 
 
-def _check_children(value: object, path: Path, branch: _TrieNode) -> Iterator[UnappliedKey]:
+def _check_children(value: object, path: KeyPath, branch: _TrieNode) -> Iterator[UnappliedKey]:
     """Yield the findings among the keys or items of a value."""
     if isinstance(value, dict):
         for key, child in value.items():
@@ -371,7 +370,7 @@ def _check_children(value: object, path: Path, branch: _TrieNode) -> Iterator[Un
             yield from _check_key(child, (*path, index), branch)
 
 
-def _check_key(value: object, path: Path, parent: _TrieNode) -> Iterator[UnappliedKey]:
+def _check_key(value: object, path: KeyPath, parent: _TrieNode) -> Iterator[UnappliedKey]:
     """Yield the findings at and below one key."""
     step = path[-1]
     branch = parent.children.get(_LIST_ITEM_SEGMENT if isinstance(step, int) else step)
@@ -410,7 +409,9 @@ def _check_key(value: object, path: Path, parent: _TrieNode) -> Iterator[Unappli
         yield from _check_children(value, path, branch)
 
 
-def _check_options(value: object, path: Path, rows: list[ValueSupport]) -> tuple[UnappliedKey, ...]:
+def _check_options(
+    value: object, path: KeyPath, rows: list[ValueSupport]
+) -> tuple[UnappliedKey, ...]:
     """Return the findings for individual keys of a mapping whose other keys are accepted."""
     options = value if isinstance(value, dict) else {}
     return tuple(

@@ -6,34 +6,11 @@ have `x-dray: {version: 1}` at its top, and a key's meaning never changes within
 
 from __future__ import annotations
 
+import difflib
 import enum
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
-
-__all__ = [
-    "AFFINITY_KEYS",
-    "AUTOSCALE_KEYS",
-    "BACKUPS_KEPT_MAX",
-    "BACKUP_KEYS",
-    "CANARY_KEYS",
-    "COPIES_MAX",
-    "GPU_KEYS",
-    "INGRESS_KEYS",
-    "LIST_LENGTH_MAX",
-    "MOUNT_KEYS",
-    "PRIORITY_MAX",
-    "PROJECT_KEYS",
-    "REPLICATION_KEYS",
-    "RESOURCE_KEYS_BY_SECTION",
-    "RESOURCE_SECTIONS",
-    "SCHEDULE_KEYS",
-    "SERVICE_KEYS",
-    "TOLERATION_KEYS",
-    "X_DRAY_KEY",
-    "X_DRAY_VERSION",
-    "KeySpec",
-    "XDrayValueKind",
-]
 
 X_DRAY_KEY: Final = "x-dray"
 X_DRAY_VERSION: Final = 1  # of the vocabulary
@@ -609,3 +586,9 @@ PROJECT_KEYS: Final = (
     ),
     KeySpec("labels", XDrayValueKind.LABELS, "Labels of the project."),
 )
+
+
+def suggest_alternative(key: str, known: Mapping[str, object]) -> str:
+    """Return "did you mean …?", or the list of valid keys."""
+    matches = difflib.get_close_matches(key.lower().replace("-", "_"), known, n=1, cutoff=0.6)
+    return f"did you mean {matches[0]}?" if matches else "valid names: " + ", ".join(known)

@@ -29,6 +29,18 @@ _REASON_BY_RESOURCE_COLUMN: Final = (
     RefusalReason.NO_FREE_ADDRESS,
 )
 
+RESOURCE_SHORTAGE_REASONS: Final = frozenset(
+    {
+        RefusalReason.CPU,
+        RefusalReason.MEMORY,
+        RefusalReason.DISK,
+        RefusalReason.PIDS,
+        RefusalReason.GPU,
+        RefusalReason.GENERIC_RESOURCE,
+    }
+)
+"""Refusal reasons that a smaller reservation could resolve."""
+
 
 def refusal_reason_for_resource(column: int) -> RefusalReason:
     """Return the reason that stands for a resource column."""

@@ -21,6 +21,7 @@ from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.filters import ConditionMask
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.conditions import (
+    RESOURCE_SHORTAGE_REASONS,
     first_refusal_reasons,
     refusal_reason_for_resource,
 )
@@ -38,7 +39,6 @@ from dray.scheduler.planning.placement.result import (
     UnplacedSlots,
 )
 from dray.scheduler.planning.placement.smallest_change import (
-    RESOURCE_SHORTAGE_REASONS,
     reduce_reservation,
     suggest_replicas_per_node,
 )

@@ -19,7 +19,10 @@ from dray.model import ServiceKey, ServiceSpec, SlotKey
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import reservation_row, subtract_demand
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
-from dray.scheduler.planning.placement.conditions import placement_condition_masks
+from dray.scheduler.planning.placement.conditions import (
+    RESOURCE_SHORTAGE_REASONS,
+    placement_condition_masks,
+)
 from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
 from dray.scheduler.planning.placement.placement_state import PlacementState, has_enough_gpus
 from dray.scheduler.planning.placement.result import Eviction, RefusalReason
@@ -36,17 +39,7 @@ EXHAUSTIVE_SEARCH_VICTIMS_MAX: Final = 3
 _NO_VICTIM_PRIORITY: Final = -(2**31)
 """Below all priorities: no victim is needed, since enough tasks are already stopping."""
 
-_PREEMPTIBLE_REASONS: Final = frozenset(
-    {
-        RefusalReason.NO_FREE_ADDRESS,
-        RefusalReason.CPU,
-        RefusalReason.MEMORY,
-        RefusalReason.DISK,
-        RefusalReason.PIDS,
-        RefusalReason.GPU,
-        RefusalReason.GENERIC_RESOURCE,
-    }
-)
+_PREEMPTIBLE_REASONS: Final = RESOURCE_SHORTAGE_REASONS | {RefusalReason.NO_FREE_ADDRESS}
 
 
 class _PreemptionCost(NamedTuple):

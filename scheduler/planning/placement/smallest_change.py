@@ -19,6 +19,7 @@ from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, reserva
 from dray.scheduler.planning.placement.columns.filters import ConditionMask
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
 from dray.scheduler.planning.placement.conditions import (
+    RESOURCE_SHORTAGE_REASONS,
     evaluate_affinities,
     host_port_capacity,
     refusal_reason_for_resource,
@@ -26,25 +27,6 @@ from dray.scheduler.planning.placement.conditions import (
 from dray.scheduler.planning.placement.node import BUILTIN_RESOURCE_NAMES
 from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.placement.result import RefusalReason, ResourceShortage
-
-__all__ = [
-    "RESOURCE_SHORTAGE_REASONS",
-    "ReducedReservation",
-    "reduce_reservation",
-    "suggest_replicas_per_node",
-]
-
-RESOURCE_SHORTAGE_REASONS: Final = frozenset(
-    {
-        RefusalReason.CPU,
-        RefusalReason.MEMORY,
-        RefusalReason.DISK,
-        RefusalReason.PIDS,
-        RefusalReason.GPU,
-        RefusalReason.GENERIC_RESOURCE,
-    }
-)
-"""Refusal reasons that a smaller reservation could resolve."""
 
 _BYTE_SIZED_RESOURCES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})
 _MIB: Final = 1024**2

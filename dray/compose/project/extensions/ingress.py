@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from dray.compose.canonical.short_syntax import is_ip_address
+from dray.addresses import is_ip
 from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.model import IngressRoute, IngressScheme, PortProtocol, PublishedPort, PublishMode
@@ -117,7 +117,7 @@ def _parse_host_port(cursor: ConfigCursor) -> PublishedPort | None:
     if (
         match is None
         or not all(1 <= int(match[group]) <= _PORT_MAX for group in ("published", "port"))
-        or not is_ip_address(match["ip"] or "0.0.0.0")  # noqa: S104 - checked, not bound
+        or not is_ip(match["ip"] or "0.0.0.0")  # noqa: S104 - checked, not bound
     ):
         _report_error(cursor, f"{text!r} is not a valid host port", "write it as 53:5353/udp@host")
         return None

@@ -6,7 +6,6 @@ other or the service are errors with a source position.
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
@@ -23,6 +22,7 @@ from dray.compose.schema.xdray_keys import (
     X_DRAY_KEY,
     KeySpec,
     XDrayValueKind,
+    suggest_alternative,
 )
 from dray.errors import DrayError
 from dray.model import (
@@ -215,12 +215,6 @@ def validate_keys(cursor: ConfigCursor, key_specs: tuple[KeySpec, ...]) -> bool:
     return len(cursor.state.load_errors) == before
 
 
-def suggest_alternative(key: str, known: Mapping[str, object]) -> str:
-    """Return "did you mean …?", or the list of valid keys."""
-    matches = difflib.get_close_matches(key.lower().replace("-", "_"), known, n=1, cutoff=0.6)
-    return f"did you mean {matches[0]}?" if matches else "valid names: " + ", ".join(known)
-
-
 def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
     value = cursor.value
     match key_spec.kind:
@@ -239,7 +233,8 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
         case XDrayValueKind.STRING_LIST:
             _check_string_list(cursor)
         case XDrayValueKind.INTEGER_LIST:
-            _check_integer_list(cursor, key_spec)
+            for item in _check_list(cursor, key_spec.name):
+                _check_number(item, key_spec)
         case XDrayValueKind.LABELS:
             _check_labels(cursor)
         case XDrayValueKind.VARIABLES:
@@ -306,25 +301,21 @@ def _parse_size(cursor: ConfigCursor) -> int | None:
         return None
 
 
-def _check_string_list(cursor: ConfigCursor) -> None:
+def _check_list(cursor: ConfigCursor, key_in_hint: str = "") -> list[ConfigCursor]:
+    """Return the items of a list; record an error if it is not one, or is too long."""
     if not isinstance(cursor.value, list):
-        cursor.report_load_error("must be a list")
-        return
+        hint = f"write {key_in_hint}: [{cursor.value}]"[:80] if key_in_hint else ""
+        cursor.report_load_error("must be a list", hint)
+        return []
     if len(cursor.value) > LIST_LENGTH_MAX:
         cursor.report_load_error(f"has {len(cursor.value)} entries; the limit is {LIST_LENGTH_MAX}")
-    for item in cursor.items():
+    return cursor.items()
+
+
+def _check_string_list(cursor: ConfigCursor) -> None:
+    for item in _check_list(cursor):
         if not isinstance(item.value, str) or not item.value:
             item.report_load_error(f"must be a string, not {item.value!r}")
-
-
-def _check_integer_list(cursor: ConfigCursor, key_spec: KeySpec) -> None:
-    if not isinstance(cursor.value, list):
-        cursor.report_load_error("must be a list", f"write {key_spec.name}: [{cursor.value}]"[:80])
-        return
-    if len(cursor.value) > LIST_LENGTH_MAX:
-        cursor.report_load_error(f"has {len(cursor.value)} entries; the limit is {LIST_LENGTH_MAX}")
-    for item in cursor.items():
-        _check_number(item, key_spec)
 
 
 def _check_labels(cursor: ConfigCursor) -> None:
@@ -359,12 +350,7 @@ def _check_command(cursor: ConfigCursor, key_spec: KeySpec) -> None:
 
 
 def _check_rule_list(cursor: ConfigCursor, key_spec: KeySpec) -> None:
-    if not isinstance(cursor.value, list):
-        cursor.report_load_error("must be a list", f"write {key_spec.name}: [{cursor.value}]"[:80])
-        return
-    if len(cursor.value) > LIST_LENGTH_MAX:
-        cursor.report_load_error(f"has {len(cursor.value)} entries; the limit is {LIST_LENGTH_MAX}")
-    for item in cursor.items():
+    for item in _check_list(cursor, key_spec.name):
         if isinstance(item.value, Mapping):
             validate_keys(item, key_spec.nested_keys)
         elif not isinstance(item.value, str) or not item.value:

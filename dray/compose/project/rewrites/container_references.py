@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from dray.compose.project.reader import Path
+from dray.compose.types import KeyPath
 
 __all__ = ["RewriteResult", "rewrite_references"]
 
@@ -41,8 +41,8 @@ class RewriteResult:
     """
 
     config: dict[str, Any]
-    warnings: list[tuple[Path, str]] = field(default_factory=list)
-    errors: list[tuple[Path, str, str]] = field(default_factory=list)
+    warnings: list[tuple[KeyPath, str]] = field(default_factory=list)
+    errors: list[tuple[KeyPath, str, str]] = field(default_factory=list)
 
 
 def rewrite_references(config: Mapping[str, Any]) -> RewriteResult:

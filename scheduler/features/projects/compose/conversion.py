@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from dray.compose import Loaded, Position, Problem, Rejected, SecretResolver, load
-from dray.compose.parse.tree import KeyPath, mark_at
+from dray.compose.parse.tree import mark_at
+from dray.compose.types import KeyPath
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.source import build_source
 from dray.errors import DrayError, InvalidCompose, InvalidRequest, UsageError

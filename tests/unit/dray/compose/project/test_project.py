@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dray.api.v1.spec_pb2 import ProjectSpec as ProjectMessage
-from dray.compose.project.reader import Path
+from dray.compose.types import KeyPath
 from dray.convert import from_proto, to_proto
 from dray.model import (
     BindOptions,
@@ -501,7 +501,7 @@ def test_modes_without_replicas() -> None:
 
 def test_volumes_configs_and_secrets_of_the_project() -> None:
     """They arrive sorted, named and with the content that the loader has read."""
-    contents: dict[Path, bytes] = {
+    contents: dict[KeyPath, bytes] = {
         ("configs", "site"): b"listen 80;",
         ("secrets", "key"): b"\x00secret",
     }

@@ -7,10 +7,10 @@ from typing import Any, Final
 
 import pytest
 
-from dray.compose.project.reader import Path
 from dray.compose.schema.keys import key_paths
 from dray.compose.schema.support import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE, find_key_support
 from dray.compose.schema.value_types import SupportStatus
+from dray.compose.types import KeyPath
 from tests.compose_views import a_config, project_of
 
 # Rows beyond the keys of files: names that people choose, items of lists, and what only the
@@ -39,7 +39,7 @@ def test_every_row_says_what_it_must() -> None:
 def test_every_key_finds_its_own_row() -> None:
     """A key of a file is treated as its row says, not as one above it."""
     for path, _ in key_paths():
-        steps: Path = tuple(
+        steps: KeyPath = tuple(
             0 if step == "[]" else "mine" if step == "*" else step
             for step in path.replace("[]", ".[]").split(".")
         )
