@@ -148,3 +148,28 @@ def test_units_are_retargeted() -> None:
     )
     assert retarget_unit_file(old, "/opt/dray/current/bin/python") == new
     assert retarget_unit_file(packaged, "/opt/dray/current/bin/python") == packaged
+
+
+@pytest.mark.parametrize(
+    ("server", "tool", "cluster", "is_used"),
+    [
+        ("3.5.26", "3.5.26", "3.5.0", True),
+        ("3.6.8", "3.6.8", "3.6.0", True),
+        ("3.5.25", "3.5.25", "3.5.0", False),
+        ("3.6.8", "3.5.26", "3.6.0", False),
+        ("3.5.26", "3.5.26", "3.6.0", False),
+        ("3.6.8", "3.6.8", "", False),
+    ],
+)
+def test_etcdutl_must_match_its_server_and_the_data(
+    tmp_path, monkeypatch, server, tool, cluster, is_used
+):
+    """A bundle's tool lies beside its server."""
+    for name, text in (
+        ("etcd", f"etcd Version: {server}"),
+        ("etcdutl", f"etcdutl version: {tool}"),
+    ):
+        (tmp_path / name).write_text(f"#!/bin/sh\necho {text}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setattr(program, "list_bundled_etcd", lambda: {server[:3]: tmp_path / "etcd"})
+    assert program.find_etcdutl(server[:3], cluster) == (tmp_path / "etcdutl" if is_used else None)
