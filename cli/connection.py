@@ -5,28 +5,34 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from dray.addresses import HostPort
 from dray.client import Client
 from dray.clock import SystemClock
 from dray.contexts import renewal
 from dray.contexts.connection import open_connection
-from dray.contexts.store import ContextStore, config_directory
 from dray.names import TaskId
 
 if TYPE_CHECKING:
-    from dray.cli.context import Context
+    from dray.cli.settings import CliSettings
     from dray.views import ResponseHeader
-
-__all__ = ["call_cluster", "open_client", "print_warnings", "reload_context"]
 
 T = TypeVar("T")
 
 
+class Caller(Protocol):
+    """The part of a command's `Context` that a connection needs."""
+
+    @property
+    def settings(self) -> CliSettings:
+        """The addresses and the credentials."""
+
+    def warn(self, text: str) -> None:
+        """Print a message to standard error."""
+
+
 @contextlib.asynccontextmanager
-async def open_client(context: Context, *, for_task: TaskId | None = None) -> AsyncIterator[Client]:
+async def open_client(context: Caller, *, for_task: TaskId | None = None) -> AsyncIterator[Client]:
     """Yield a client of the configured cluster, and close it afterwards.
 
     Args:
@@ -43,28 +49,7 @@ async def open_client(context: Context, *, for_task: TaskId | None = None) -> As
         )
 
 
-def reload_context(context: Context, host: HostPort) -> Context:
-    """Return the context with which a long-running command reconnects.
-
-    The saved context is read again: its certificate or CA may have expired and been renewed by
-    another process.
-
-    Args:
-        context: The context of the previous connection.
-        host: The scheduler to try first.
-
-    Raises:
-        UsageError: The saved context was removed meanwhile.
-    """
-    settings = context.settings
-    saved, index = settings.context, settings.hosts.index(host)
-    if saved is not None:
-        saved = ContextStore(config_directory(dict(settings.environment))).read(saved.name)
-    hosts = settings.hosts[index:] + settings.hosts[:index]
-    return replace(context, settings=replace(settings, hosts=hosts, context=saved))
-
-
-def call_cluster(context: Context, question: Callable[[Client], Awaitable[T]]) -> T:
+def call_cluster(context: Caller, question: Callable[[Client], Awaitable[T]]) -> T:
     """Run one call with a new client and event loop, and print the response's warnings.
 
     Raises:
@@ -82,7 +67,7 @@ def call_cluster(context: Context, question: Callable[[Client], Awaitable[T]]) -
     return response
 
 
-def print_warnings(context: Context, header: ResponseHeader | None) -> None:
+def print_warnings(context: Caller, header: ResponseHeader | None) -> None:
     """Print the warnings in a response header."""
     if header is None:
         return

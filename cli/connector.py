@@ -7,8 +7,8 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 
 from dray.addresses import HostPort
-from dray.cli.connection import open_client, reload_context
-from dray.cli.context import Context
+from dray.cli.connection import open_client
+from dray.cli.context import Context, reload_context
 from dray.client import Client
 from dray.names import TaskId
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import os
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, TextIO, TypeVar
 
+from dray.addresses import HostPort
 from dray.cli.settings import CliSettings, OutputFormat
 from dray.contexts.store import ContextStore, config_directory
 from dray.utils.terminal_text import escape_controls, escape_stream
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
     from dray.cli.views.tables import View
     from dray.client import Client
 
-__all__ = ["Context", "print_message"]
 
 _T = TypeVar("_T")
 
@@ -103,3 +103,24 @@ def print_message(text: str, stream: TextIO) -> None:
         wrapper = textwrap.TextWrapper(columns, break_long_words=False, break_on_hyphens=False)
         line = "\n".join(map(wrapper.fill, line.split("\n")))
     print(line, file=stream, flush=True)
+
+
+def reload_context(context: Context, host: HostPort) -> Context:
+    """Return the context with which a long-running command reconnects.
+
+    The saved context is read again: its certificate or CA may have expired and been renewed by
+    another process.
+
+    Args:
+        context: The context of the previous connection.
+        host: The scheduler to try first.
+
+    Raises:
+        UsageError: The saved context was removed meanwhile.
+    """
+    settings = context.settings
+    saved, index = settings.context, settings.hosts.index(host)
+    if saved is not None:
+        saved = context.saved_contexts.read(saved.name)
+    hosts = settings.hosts[index:] + settings.hosts[:index]
+    return replace(context, settings=replace(settings, hosts=hosts, context=saved))

@@ -168,7 +168,8 @@ async def _stream_log_lines(
     """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
 
-    from dray.cli.connection import open_client, reload_context
+    from dray.cli.connection import open_client
+    from dray.cli.context import reload_context
     from dray.cli.log_stream import stream_logs_with_resume
 
     now = context

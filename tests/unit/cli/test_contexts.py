@@ -14,8 +14,7 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.cli.app import main
-from dray.cli.connection import reload_context
-from dray.cli.context import Context
+from dray.cli.context import Context, reload_context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import CliSettings
 from dray.cluster.ports import API_PORT
