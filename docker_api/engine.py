@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
-import h11
+import h11  # noqa: TID251 - finds the end of a response that is proxied byte for byte
 
 from dray.docker_api.wire import CHUNK_BYTES, HEADER_BYTES_MAX, IncomingRequest
 from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final, Self, TypeAlias
 
-import h11
+import h11  # noqa: TID251 - a proxy needs raw bytes, keep-alive and hijacking
 
 from dray.errors import InvalidRequest
 from dray.utils.timeouts import cancel_and_wait

@@ -73,7 +73,7 @@ class SystemClock:
 
     def unix_s(self) -> float:
         """Return CLOCK_REALTIME."""
-        return time.time()
+        return time.time()  # noqa: TID251 - the one place that reads the wall clock
 
     async def sleep(self, duration_s: float) -> None:
         """Wait in the event loop."""

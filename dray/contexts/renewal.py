@@ -80,7 +80,9 @@ def start_background_renewal(
     ]
     with contextlib.suppress(OSError):
         # A separate process group, so that Ctrl-C does not reach it.
-        os.posix_spawn(sys.executable, command, environment, file_actions=redirections, setpgroup=0)
+        os.posix_spawn(  # noqa: TID251 - `Popen` warns of a child that outlives it
+            sys.executable, command, environment, file_actions=redirections, setpgroup=0
+        )
 
 
 async def renew_context_certificate(

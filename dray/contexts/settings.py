@@ -103,7 +103,7 @@ class ConnectionSettings:
         Raises:
             UsageError: A value is wrong; the message says which and where it came from.
         """
-        environ = os.environ if environment is None else environment
+        environ = os.environ if environment is None else environment  # noqa: TID251 - settings
         from_environment = {
             name: (environ[key], key)
             for name, key in _ENV_VARIABLE_BY_SETTING.items()
@@ -153,7 +153,7 @@ class ConnectionSettings:
 
 def read_process_environment() -> dict[str, str]:
     """Return the current environment, for the interpolation of Compose files."""
-    return dict(os.environ)
+    return dict(os.environ)  # noqa: TID251 - a settings module
 
 
 def _load_deploy_key(environ: Mapping[str, str]) -> tuple[KeyLogin | None, UsageError | None]:

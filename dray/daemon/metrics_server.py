@@ -90,7 +90,7 @@ class MetricsServer:
 def _create_server(listener: socket.socket, metrics: Collector) -> BaseServer:
     """Return a WSGI server for a socket that is already listening."""
     from socketserver import ThreadingMixIn
-    from wsgiref.simple_server import WSGIRequestHandler, WSGIServer
+    from wsgiref.simple_server import WSGIRequestHandler, WSGIServer  # noqa: TID251 - a WSGI app
 
     from prometheus_client import CollectorRegistry, make_wsgi_app
 

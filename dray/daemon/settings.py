@@ -318,7 +318,7 @@ class DaemonSettings(BaseSettings):
             InvalidRequest: With everything that is wrong.
             SystemExit: After printing the help that `--help` asked for.
         """
-        environ = os.environ if environment is None else environment
+        environ = os.environ if environment is None else environment  # noqa: TID251 - settings
         flags = vars(cls._parser().parse_args(list(arguments)))
         variables = cls._read_variables(environ)
         named = flags.pop("config", None) or variables.pop("config", None)

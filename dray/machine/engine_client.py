@@ -17,7 +17,7 @@ from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Itera
 from contextlib import AbstractContextManager
 from typing import Any, Final, TypeAlias, TypeVar
 
-import requests
+import requests  # noqa: TID251 - the docker SDK is built on it
 from docker import APIClient
 from docker.auth import AuthConfig
 from docker.constants import MINIMUM_DOCKER_API_VERSION

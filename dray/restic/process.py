@@ -76,6 +76,7 @@ async def run_command(command: Command, output: Output) -> int | None:
     Raises:
         OSError: It cannot be started.
     """
+    # Not `start_process`: only the transport can abandon a child that survives SIGKILL.
     transport, child = await asyncio.get_running_loop().subprocess_exec(
         lambda: _Child(output, collects_output=command.collects_output),
         *command.argv,

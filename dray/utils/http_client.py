@@ -13,7 +13,7 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-import h11
+import h11  # noqa: TID251 - this module wraps it
 
 HttpError: TypeAlias = h11.ProtocolError
 """The request is malformed, or the response is cut off or not HTTP."""

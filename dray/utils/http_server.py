@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 
-import h11
+import h11  # noqa: TID251 - this module wraps it
 
 from dray.utils.http_client import Transport, read_event
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 import ssl
-import urllib.request
 from collections.abc import Mapping
+from http.client import OK, HTTPException  # noqa: TID251 - urllib's errors
 from typing import Any, Final
+from urllib import request  # noqa: TID251 - it supports the environment's proxy
 
 from dray import __version__
 from dray.clock import SystemClock
@@ -36,7 +36,7 @@ def download_json(
         document = json.loads(_download(url, timeout_s, headers or {}, ca))
     except (json.JSONDecodeError, UnicodeDecodeError, RecursionError):
         document = None
-    except (OSError, ValueError, http.client.HTTPException) as error:
+    except (OSError, ValueError, HTTPException) as error:
         reason = getattr(error, "reason", None) or error
         raise Unavailable(f"cannot read {url.partition('?')[0]}: {reason}") from error
     if not isinstance(document, dict):
@@ -49,17 +49,17 @@ def _download(url: str, timeout_s: float, headers: Mapping[str, str], ca: bytes)
     deadline_s = clock.monotonic_s() + timeout_s
     tls = ssl.create_default_context(cadata=ca.decode("ascii", "ignore") or None)
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13's default refuses many private CAs
-    opener = urllib.request.OpenerDirector()  # `build_opener` would add redirects and `file:`
+    opener = request.OpenerDirector()  # `build_opener` would add redirects and `file:`
     opener.addheaders = [("User-Agent", f"dray/{__version__}"), *headers.items()]
     for handler in (
-        urllib.request.ProxyHandler(),
-        urllib.request.HTTPHandler(),
-        urllib.request.HTTPSHandler(context=tls),
-        urllib.request.UnknownHandler(),
+        request.ProxyHandler(),
+        request.HTTPHandler(),
+        request.HTTPSHandler(context=tls),
+        request.UnknownHandler(),
     ):
         opener.add_handler(handler)
     with opener.open(url, timeout=timeout_s) as response:
-        if response.status != http.client.OK:
+        if response.status != OK:
             raise ValueError(f"HTTP status {response.status}")
         body = bytearray()
         while chunk := response.read1(_BODY_BYTES_MAX):

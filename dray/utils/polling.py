@@ -12,7 +12,7 @@ An attempt is never interrupted; use `asyncio.timeout` for that.
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:  # it imports asyncio, which the small helper processes do without
@@ -22,16 +22,6 @@ if TYPE_CHECKING:  # it imports asyncio, which the small helper processes do wit
 def poll(clock: Clock, interval_s: float, timeout_s: float) -> AsyncIterator[float]:
     """Yield the elapsed seconds for each attempt, and sleep between attempts."""
     return _Attempts(clock, interval_s, timeout_s)
-
-
-async def poll_until(
-    condition: Callable[[], object], clock: Clock, interval_s: float, timeout_s: float
-) -> bool:
-    """Return whether a condition, which is not a coroutine function, has become true in time."""
-    async for _ in poll(clock, interval_s, timeout_s):
-        if condition():
-            return True
-    return False
 
 
 def poll_blocking(interval_s: float, timeout_s: float) -> Iterator[float]:

@@ -32,7 +32,7 @@ async def start_process(
     **options: Unpack[Options],
 ) -> Process:
     """Start a process, which the caller stops or waits for."""
-    return await asyncio.create_subprocess_exec(
+    return await asyncio.create_subprocess_exec(  # noqa: TID251 - this module wraps it
         *argv, stdin=stdin, stdout=stdout, stderr=stderr, limit=line_bytes_max, **options
     )
 

@@ -9,7 +9,7 @@ import contextlib
 import os
 import select
 import selectors
-import subprocess
+import subprocess  # noqa: TID251 - this module wraps it
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

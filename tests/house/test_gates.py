@@ -164,6 +164,7 @@ BREACHES: Final = {
     "broad handler": Breach(
         "cli/broad.py", "try:\n    pass\nexcept Exception:\n    pass\n", 2, "catches every error"
     ),
+    "own subprocess": Breach("cli/spawn.py", "import subprocess\n", 0, "TID251"),
     "wall clock": Breach("cli/clock.py", "import time\n\nNOW = time.time()\n", 2, "TID251"),
 }
 

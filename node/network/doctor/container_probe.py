@@ -11,10 +11,10 @@ import contextlib
 import ipaddress
 import json
 import socket
-import subprocess
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
+from subprocess import TimeoutExpired  # noqa: TID251 - `communicate` raises it
 from typing import Final
 
 from dray.errors import DrayError
@@ -80,7 +80,7 @@ def probe_as_container(
         try:
             output, _ = process.communicate(json.dumps(request).encode(), timeout=PROBE_TIMEOUT_S)
             result = json.loads(output)
-        except (subprocess.TimeoutExpired, ValueError) as error:
+        except (TimeoutExpired, ValueError) as error:
             raise CommandFailed("could not test what a container can reach") from error
         finally:
             process.kill()

@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 from urllib.parse import unquote
 
-import requests
+import requests  # noqa: TID251 - Apprise is built on it
 
 from dray import __version__
 from dray.scheduler.features.alerts.core.chat import defuse_markup, summarise_problems

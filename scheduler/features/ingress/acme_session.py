@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, Final, Generic, TypeVar
 
-import requests
+import requests  # noqa: TID251 - the acme library is built on it
 from acme import errors, messages
 from acme.client import ClientNetwork
 from josepy.errors import Error as JoseError
 from josepy.jwa import ES256
 from josepy.jwk import JWK, JWKEC
-from requests.adapters import HTTPAdapter
+from requests.adapters import HTTPAdapter  # noqa: TID251 - the acme library is built on it
 
 from dray import __version__
 from dray.access.authority import PrivateKey

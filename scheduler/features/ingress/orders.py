@@ -10,7 +10,7 @@ from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final, Generic, TypeVar
 
-import requests
+import requests  # noqa: TID251 - the acme library is built on it
 from acme import challenges, messages
 from cryptography import x509
 from josepy.json_util import field

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from dray.clock import ManualClock
-from dray.utils.polling import poll, poll_blocking, poll_until
+from dray.utils.polling import poll, poll_blocking
 
 
 @pytest.mark.parametrize(
@@ -25,14 +25,6 @@ async def test_attempts_end_at_the_deadline(timeout_s, attempt_s, expected) -> N
 
     await asyncio.gather(run(), clock.advance(60))
     assert attempts == expected
-
-
-@pytest.mark.parametrize(("true_at_s", "expected"), [(0, True), (4, True), (5, False)])
-async def test_a_condition_is_met_in_time_or_not(true_at_s, expected) -> None:
-    """It is checked once more after the last sleep."""
-    clock = ManualClock(monotonic_s=0)
-    waiting = poll_until(lambda: clock.monotonic_s() >= true_at_s, clock, 2, 4)
-    assert (await asyncio.gather(waiting, clock.advance(60)))[0] is expected
 
 
 def test_blocking_without_time_makes_one_attempt() -> None:
