@@ -40,6 +40,7 @@ from dray.node.session.reports import ReportLoop, StatusReporter
 from dray.node.session.stream import Session, SessionDependencies
 from dray.node.volumes.pool.store import ReplicaStore
 from dray.node.volumes.transfers import VolumeTransfers
+from dray.utils.timeouts import cancel_and_wait
 
 BRIDGE_PORTS_PATH: Final = Path("/sys/class/net", BRIDGE_NAME, "brif")  # one entry per container
 FAULT_POLL_INTERVAL_S: Final = 1.0
@@ -225,8 +226,7 @@ class Node:
             await shut_down()
             raise
         finally:
-            running.cancel()
-            await asyncio.wait({running})
+            await cancel_and_wait(running)
             if not running.cancelled():
                 running.exception()  # marked as retrieved; it was raised above
             for feature in features:

@@ -14,6 +14,7 @@ from dray.errors import DrayError
 from dray.node.daemon.node import Node
 from dray.utils.processes import run_process
 from dray.utils.programs import DEVNULL
+from dray.utils.timeouts import cancel_and_wait
 
 LAST_SNAPSHOTS_REQUEST_TIMEOUT_S: Final = 10.0
 
@@ -109,8 +110,7 @@ async def extend_stop_timeout() -> AsyncIterator[None]:
     try:
         yield
     finally:
-        extending.cancel()
-        await asyncio.wait({extending})
+        await cancel_and_wait(extending)
 
 
 async def _extend_timeout_periodically(address: str) -> None:

@@ -42,7 +42,7 @@ from dray.node.dns.core.upstream import (
     validate_response,
 )
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 
 NEXT_SERVER_DELAY_S: Final = 0.4  # after which the next server is asked as well
 TIMEOUT_WITH_STALE_S: Final = 1.0  # timeout when a stale response is available
@@ -273,7 +273,7 @@ class Forwarder:
                     failed = response or failed
             return failed
         finally:
-            await cancel_and_wait(*running)
+            await cancel_and_discard(*running)
 
     def _iter_attempts(self) -> Iterator[_UpstreamServer]:
         """Yield the servers to ask, in order; those that did not answer lately come last."""

@@ -40,6 +40,7 @@ from dray.node.system.systemd import wrap_in_systemd_scope
 from dray.utils.backoff import Backoff
 from dray.utils.polling import poll
 from dray.utils.processes import start_process, stop_process
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import DnsAnswer, DnsQuery
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
@@ -229,9 +230,7 @@ class NodeDns:
             finally:
                 self._reset_server_state()
                 writer.close()  # it then exits, or continues as an orphan
-                for task in (*exit_waiters, *tasks):
-                    task.cancel()
-                await asyncio.wait({*exit_waiters, *tasks})
+                await cancel_and_wait(*exit_waiters, *tasks)
         for task in tasks:
             _reraise_unexpected_error(task)
         return None if process is None else process.returncode

@@ -12,7 +12,7 @@ import grpc
 from dray.addresses import HostPort
 from dray.api.v1 import node_pb2, node_pb2_grpc
 from dray.names import id_bytes
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 from dray.tls import Tls, client_channel
 
 CHECK_TIMEOUT_S: Final = 4.0  # the leader waits up to 3 s for the other host
@@ -46,7 +46,7 @@ async def _ask_all(
                 return response
         return None
     finally:
-        await cancel_and_wait(*calls)
+        await cancel_and_discard(*calls)
 
 
 async def query_original_host(

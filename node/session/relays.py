@@ -24,7 +24,8 @@ from dray.errors import DrayError, FailedPrecondition, Unimplemented
 from dray.names import id_bytes
 from dray.node.agent.core.identity import Identity
 from dray.node.session.stream import SessionSettings
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
+from dray.utils.timeouts import cancel_and_wait
 
 CONCURRENT_RELAYS_MAX: Final = 64  # relays of one node at once
 CLOSE_TIMEOUT_S: Final = 5.0  # for the user's side to read the final message
@@ -135,7 +136,7 @@ class Relay:
         try:
             await self._respond(serve)
         finally:
-            await cancel_and_wait(self._read_task, self._archive_read)
+            await cancel_and_discard(self._read_task, self._archive_read)
 
     async def _respond(self, serve: Callable[[], Awaitable[None]]) -> None:
         end = node_pb2.RelayEnd()
@@ -214,8 +215,7 @@ class Relay:
                 return
             working.result()
         finally:
-            working.cancel()
-            await asyncio.wait({working})
+            await cancel_and_wait(working)
 
     async def stream(
         self, items: AsyncGenerator[_Item, None], send: Callable[[_Item], Awaitable[None]]

@@ -75,7 +75,7 @@ from dray.node.session.reports import StatusReporter
 from dray.node.system.faults import FaultRegistry
 from dray.retry import Backoff
 from dray.tls import Tls, client_channel
-from dray.utils.timeouts import cleanup_timeout
+from dray.utils.timeouts import cancel_and_wait, cleanup_timeout
 
 __all__ = ["GOODBYE_TIMEOUT_S", "Session", "SessionDependencies", "SessionSettings"]
 
@@ -485,7 +485,7 @@ class Session:
                 if isinstance(message, Refused):
                     return await self._on_refused(message)
                 if isinstance(message, Resync):
-                    await _cancel_and_wait(reporting)
+                    await _end_task(reporting)
                     reporting = asyncio.create_task(self._parts.reporter.run(self._send))
                     continue
                 if self._check_epoch(response) != epoch:
@@ -494,8 +494,8 @@ class Session:
                     self._parts.open_relay(response.open_relay, address)
                 await self._dispatch(message)
         finally:
-            await _cancel_and_wait(failover)
-            await _cancel_and_wait(reporting)
+            await _end_task(failover)
+            await _end_task(reporting)
 
     async def _query_current_leader(self, address: HostPort) -> HostPort | None:
         """Report this node's probes of the leader to a scheduler; return the leader it names."""
@@ -542,7 +542,7 @@ class Session:
         pending = [task for task in (self._read_task, self._write_task) if task is not None]
         self._read_task = self._write_task = None
         for task in pending:
-            await _cancel_and_wait(task)
+            await _end_task(task)
 
     async def _dispatch(self, message: Down | None) -> None:
         match message:
@@ -785,10 +785,9 @@ async def _read_message(call: Any) -> Any:
     return await call.read()
 
 
-async def _cancel_and_wait(task: asyncio.Task[Any]) -> None:
+async def _end_task(task: asyncio.Task[Any]) -> None:
     """Cancel a task and wait for its end, ignoring its result."""
-    task.cancel()
-    await asyncio.wait({task})
+    await cancel_and_wait(task)
     _retrieve_exception(task)
 
 

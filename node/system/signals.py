@@ -35,8 +35,8 @@ class ChangeSignal:
         return self.version
 
 
-async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
-    """Cancel tasks and wait for their end, ignoring their results."""
+async def cancel_and_discard(*tasks: asyncio.Future[Any] | None) -> None:
+    """Cancel tasks and wait for their end, discarding their results and errors."""
     started = [task for task in tasks if task is not None]
     for task in started:
         task.cancel()

@@ -37,6 +37,7 @@ from dray.node.agent.logs.sources import (
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import LogChunk, Runtime
 from dray.node.runtime.interface import LogQuery as ContainerLogs
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import LogLine, LogNotice, LogQuery
 
 __all__ = ["QUEUE_LINES_MAX", "TAIL_LINES_MAX", "LogReader", "NodeLogs"]
@@ -355,8 +356,7 @@ class LogReader:
             while True:
                 yield await _get_item_or_raise(queue, watching)
         finally:
-            watching.cancel()
-            await asyncio.wait({watching})
+            await cancel_and_wait(watching)
 
     async def _run_followers(self, queue: asyncio.Queue[LogLine | LogNotice]) -> None:
         """Follow all containers until cancelled."""
@@ -442,5 +442,4 @@ async def _get_item_or_raise(
         return await getting
     finally:
         if not getting.done():
-            getting.cancel()
-            await asyncio.wait({getting})
+            await cancel_and_wait(getting)

@@ -37,7 +37,7 @@ from dray.node.runtime.interface import (
     Runtime,
 )
 from dray.node.runtime.project_images import ImageStore, ProjectImages
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 
 PeerImageFetcher: TypeAlias = Callable[[TaskId, Sequence[str]], AsyncGenerator[bytes, None]]
 """Yields the archive of a task's image from another node, which may omit the layers with the given
@@ -196,7 +196,7 @@ class TaskImageProvider:
                     return await self._copy_from_peer(work, peer, progress)
             result = await pulling
         finally:
-            await cancel_and_wait(pulling)
+            await cancel_and_discard(pulling)
         if isinstance(result, PullResult) or result.kind in _NO_PEER_COPY_REFUSALS:
             return result
         try:

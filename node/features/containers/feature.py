@@ -16,6 +16,7 @@ from dray.node.daemon.node import Feature, Node
 from dray.node.runtime.interface import Container, ExecRequest, ExecSession, LogStream
 from dray.node.runtime.processes import create_socket_in_netns
 from dray.node.session.relays import Relay
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
     ExecInput,
     ExecOutput,
@@ -71,8 +72,7 @@ async def _send_log_lines(relay: Relay, reader: LogReader) -> None:
                     await relay.send(item)
         await reading
     finally:
-        reading.cancel()
-        await asyncio.wait({reading})
+        await cancel_and_wait(reading)
 
 
 async def _enqueue_log_lines(

@@ -33,8 +33,9 @@ from dray.node.runtime.interface import (
 from dray.node.runtime.project_images import ImageStore, ProjectImages
 from dray.node.session.relays import Relay, make_unsupported_error
 from dray.node.session.reports import to_pull_progress_message
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 from dray.utils.chunks import prepend_chunk
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
     ImageFetch,
     ImageIdentity,
@@ -170,8 +171,7 @@ async def prefetch_image(
                 await asyncio.wait({pulling}, timeout=PROGRESS_INTERVAL_S)
         outcome = pulling.result()
     finally:
-        pulling.cancel()
-        await asyncio.wait({pulling})
+        await cancel_and_wait(pulling)
     if isinstance(outcome, Refused):
         raise _make_pull_error(image, outcome)
 
@@ -211,7 +211,7 @@ async def inspect_images(runtime: ImageStore, query: ImageQuery) -> AsyncGenerat
             for task in done:
                 yield task.result()
     finally:
-        await cancel_and_wait(*tasks)
+        await cancel_and_discard(*tasks)
 
 
 async def _resolve_in_registry(runtime: ImageStore, lookup: ImageLookup) -> ImageInfo:

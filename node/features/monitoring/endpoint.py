@@ -24,7 +24,7 @@ from dray.names import TaskId
 from dray.node.agent.agent import Agent
 from dray.node.runtime.interface import Runtime
 from dray.node.runtime.processes import create_socket_in_netns
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 from dray.utils.http_client import Transport
 from dray.utils.http_server import Request, Response, serve_request
 
@@ -135,7 +135,7 @@ async def serve_requests(listener: socket.socket, fetch: _Fetcher) -> None:
             handler.add_done_callback(release)
             handlers.add(handler)
     finally:
-        await cancel_and_wait(*handlers)
+        await cancel_and_discard(*handlers)
 
 
 async def _serve_connection(client: socket.socket, fetch: _Fetcher) -> None:

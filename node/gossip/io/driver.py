@@ -43,7 +43,7 @@ from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.encryption import SALT_BYTES, DecryptedMessage, GossipCipher
 from dray.node.gossip.io import sockets
 from dray.node.gossip.io.sockets import EchoSocket
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 
 __all__ = ["GossipIoDriver", "TrafficCounters"]
 
@@ -169,7 +169,7 @@ class GossipIoDriver:
         self._timers.clear()
         self._loop.remove_reader(self._tcp_listener)
         self._tcp_listener.close()
-        await cancel_and_wait(*self._tasks)
+        await cancel_and_discard(*self._tasks)
 
     # ---- datagrams and timers
 

@@ -18,7 +18,7 @@ from dray.node.runtime.docker.core.inspect_cache import InspectCache
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.interface import RuntimeEvent, RuntimeEventKind
 from dray.node.runtime.listener import RECONNECTED_EVENT, EventListener
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 from dray.utils.backoff import Backoff
 
 __all__ = ["EventHub", "wait_for_event"]
@@ -112,7 +112,7 @@ class EventHub:
     async def _stop(self) -> None:
         pump, self._reader_task = self._reader_task, None
         first, self._first_connection = self._first_connection, contextlib.AsyncExitStack()
-        await cancel_and_wait(pump)
+        await cancel_and_discard(pump)
         # Not left to the task, which may have been cancelled before its first step.
         await first.aclose()
 

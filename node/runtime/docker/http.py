@@ -21,7 +21,7 @@ from typing import Final
 
 from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.node.runtime.docker.core.create_request import JsonObject
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 
 __all__ = ["CHUNK_BYTES_MAX", "EngineSocket", "EngineStream"]
 
@@ -360,7 +360,7 @@ async def _upload_and_read_response(
             on_sent()
         return await receiving
     finally:
-        await cancel_and_wait(sending, receiving)
+        await cancel_and_discard(sending, receiving)
 
 
 async def _send_chunked_body(writer: asyncio.StreamWriter, upload: AsyncIterator[bytes]) -> None:

@@ -30,7 +30,7 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 
 CONCURRENT_PULLS_MAX: Final = 4  # at a time; the engine itself fetches three layers at a time
 STALL_TIMEOUT_S: Final = 120.0  # after which a registry is considered hanging
@@ -221,7 +221,7 @@ class ImagePuller:
         if self._pulls_in_flight.get(key) is flight:
             del self._pulls_in_flight[key]
         if flight.task is not None and not flight.task.done():
-            await cancel_and_wait(flight.task)
+            await cancel_and_discard(flight.task)
 
     async def _run_shared_pull(self, key: _PullKey, flight: _SharedPull) -> PullResult | Refused:
         image, credentials, local_name = key

@@ -14,7 +14,7 @@ from typing import Any, Final
 from dray.clock import Clock
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPrecondition
 from dray.node.runtime.interface import Container, ContainerMounts, Runtime
-from dray.node.system.signals import cancel_and_wait
+from dray.node.system.signals import cancel_and_discard
 from dray.node.volumes.capture.freezer import GUARD_EXIT_TIMEOUT_S, Freezer, start_freezer
 from dray.node.volumes.capture.mounts import is_within
 from dray.node.volumes.capture.pauses import PauseRegistry
@@ -189,7 +189,7 @@ class _Capture:
             await asyncio.wait((copying, watching), return_when=asyncio.FIRST_COMPLETED)
             return copying.result() if copying.done() else None
         finally:
-            await cancel_and_wait(copying, watching)
+            await cancel_and_discard(copying, watching)
 
 
 class _Copier:

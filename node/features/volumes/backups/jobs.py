@@ -41,6 +41,7 @@ from dray.node.volumes.staging import sync_file_system
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.restic.location import parse_location
 from dray.restic.repository import Repository, RepositoryAccess
+from dray.utils.timeouts import cancel_and_wait
 from dray.views import TransferProgress
 
 PROGRESS_INTERVAL_S: Final = 1.0
@@ -120,8 +121,7 @@ class BackupJobs:
                 await send(BackupReport(progress=context.progress))
             work.result()
         finally:
-            work.cancel()
-            await asyncio.wait({work})
+            await cancel_and_wait(work)
 
 
 async def _dispatch(context: JobContext, job: BackupJob, archive: AsyncIterator[bytes]) -> None:
@@ -236,8 +236,7 @@ async def _download(context: JobContext, snapshot_id: str, parent: str) -> str:
                 )
         restored = work.result()
     finally:
-        work.cancel()
-        await asyncio.wait({work})
+        await cancel_and_wait(work)
     if not stat.S_ISDIR((await asyncio.to_thread(os.lstat, restored)).st_mode):
         raise FailedPrecondition(f"backup {snapshot_id[:8]} does not contain a directory")
     return restored
