@@ -74,7 +74,7 @@ from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.planning.placement.columns import arrays
 from dray.scheduler.settings import SchedulerSettings
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import AuthorityRecord
@@ -393,7 +393,7 @@ class Server:
         remote_urls = (str(url) for url in settings.etcd if not is_loopback(url.address.host))
         fetch_status = partial(fetch_current_members_status, parts.store, settings.etcd[0].address)
         can_write_key_file = await asyncio.to_thread(_is_directory_writable, settings.secrets_key)
-        environment = ApiEnvironment(
+        environment = SchedulerEnvironment(
             scheduler_id=state_file.scheduler_id,
             version=__version__,
             store=parts.store,

@@ -15,7 +15,7 @@ from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.settings import SchedulerSettings
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Checks
-from dray.scheduler.state.environment import ApiEnvironment, StateProvider, response_header
+from dray.scheduler.state.environment import SchedulerEnvironment, StateProvider, response_header
 from dray.scheduler.state.paging import Paginator
 from dray.scheduler.state.peers import ChannelFactory, Peers
 from dray.scheduler.store.etcd.store import EtcdStore
@@ -47,7 +47,10 @@ class Application:
     """The features of one scheduler, and the parts that they share."""
 
     def __init__(
-        self, environment: ApiEnvironment, channel_to: ChannelFactory, features: Sequence[Feature]
+        self,
+        environment: SchedulerEnvironment,
+        channel_to: ChannelFactory,
+        features: Sequence[Feature],
     ) -> None:
         self.environment = environment
         self.features = features

@@ -8,7 +8,7 @@ from dray.errors import NotFound
 from dray.model import ContentKind, ContentRef, ProjectSpec, StoreRevision
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.core.rules.contents import StoredContents
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import content_key
 from dray.scheduler.store.core.records import ContentRecord, ProjectRecord
@@ -22,7 +22,7 @@ __all__ = ["ProjectContentStore"]
 class ProjectContentStore:
     """Reads and stores project configs, secrets and credentials, decrypting on read."""
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Use the environment's store, and its sealer to decrypt secrets."""
         self._environment = environment
 

@@ -37,7 +37,7 @@ from dray.scheduler.planning.round.plan import RoundPlan, plan_round, with_leavi
 from dray.scheduler.planning.round.transactions import WriteBatch, step_batches
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.core.refusals import node_refusals
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     NodeRefusal,
@@ -69,7 +69,7 @@ _NO_LEADER_PREVIEW = PlanPreview(
 class DryRunPlanner:
     """Computes plans that are not committed."""
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Take time and ids from the environment."""
         self._environment = environment
         self._node_columns = ClusterViewBuilder(environment.placement_rules)

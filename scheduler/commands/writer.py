@@ -34,7 +34,7 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.core.lookup import project_of_request
 from dray.scheduler.state.core.outcomes import observed_outcome
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult, StateProvider
+from dray.scheduler.state.environment import HandlerResult, SchedulerEnvironment, StateProvider
 from dray.scheduler.state.peers import Peers
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ListTasksResponse
@@ -60,7 +60,7 @@ class Writer:
 
     def __init__(
         self,
-        environment: ApiEnvironment,
+        environment: SchedulerEnvironment,
         states: StateProvider,
         previews: DryRunPlanner,
         peers: Peers,

@@ -35,7 +35,7 @@ from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.replication.groups import ServiceImage
 from dray.scheduler.state.core.interfaces import RelayBroker
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageIdentity, ImageLayers, ImageLookup
 
@@ -54,7 +54,7 @@ class SuccessorImages:
         checks: The results. Replaced, never changed.
     """
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Start without results: a new leader asks again."""
         self.checks: Mapping[ImageNeed, ImageCheck] = {}
         self._environment = environment

@@ -24,7 +24,13 @@ from dray.scheduler.store.interface import Store, StoreStatus
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import ResponseHeader
 
-__all__ = ["WARNINGS_MAX", "ApiEnvironment", "HandlerResult", "StateProvider", "response_header"]
+__all__ = [
+    "WARNINGS_MAX",
+    "HandlerResult",
+    "SchedulerEnvironment",
+    "StateProvider",
+    "response_header",
+]
 
 WARNINGS_MAX: Final = 100
 _NODES_PER_YIELD: Final = 20  # of 330 tasks each: 10 ms
@@ -33,7 +39,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class ApiEnvironment:
+class SchedulerEnvironment:
     """The dependencies of one scheduler's handlers and loops.
 
     Attributes:
@@ -137,7 +143,7 @@ class HandlerResult:
         """Return the result with further warnings."""
         return replace(self, warnings=(*self.warnings, *warnings))
 
-    def build_response(self, environment: ApiEnvironment) -> Any:
+    def build_response(self, environment: SchedulerEnvironment) -> Any:
         """Return the reply with its header."""
         is_observed = self.state.leader_state is not None
         header = response_header(
@@ -149,7 +155,7 @@ class HandlerResult:
 class StateProvider:
     """Builds the `ClusterState` for a call, reusing the task index between calls."""
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Start without an index."""
         self._environment = environment
         self._task_index = TaskIndex()  # states share it: it is replaced, never updated
@@ -211,7 +217,7 @@ class StateProvider:
 
 
 def response_header(
-    environment: ApiEnvironment,
+    environment: SchedulerEnvironment,
     snapshot: Snapshot,
     *,
     is_observed: bool,

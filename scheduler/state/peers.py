@@ -16,7 +16,7 @@ from dray.convert import ERROR_DETAIL_KEY, error_from_proto
 from dray.errors import DrayError, NotLeader, Unavailable
 from dray.names import id_bytes
 from dray.scheduler.state.core.interfaces import LeaderInfo
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.utils.timeouts import cancel_and_wait
 
 FORWARD_TIMEOUT_S: Final = 3.0  # a new leader is elected within the lease TTL of 5 s
@@ -30,7 +30,7 @@ ChannelFactory = Callable[[HostPort], grpc.aio.Channel]
 class Peers:
     """One scheduler's channels to the others."""
 
-    def __init__(self, environment: ApiEnvironment, channel_to: ChannelFactory) -> None:
+    def __init__(self, environment: SchedulerEnvironment, channel_to: ChannelFactory) -> None:
         self._environment = environment
         self._open_channel = channel_to
         self._channels: dict[HostPort, grpc.aio.Channel] = {}

@@ -24,7 +24,7 @@ from dray.scheduler.features.alerts.log_tails import read_log_tails
 from dray.scheduler.features.alerts.sender import send_message
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.symptoms import Symptom
-from dray.scheduler.state.environment import ApiEnvironment, StateProvider
+from dray.scheduler.state.environment import SchedulerEnvironment, StateProvider
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog, TrackedProblem
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.utils.backoff import Backoff
@@ -57,7 +57,7 @@ class _Delivery:
 class AlertDispatcher:
     """The deliveries of one term."""
 
-    def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
+    def __init__(self, environment: SchedulerEnvironment, states: StateProvider) -> None:
         """Start without having sent anything."""
         self._environment = environment
         self._states = states

@@ -16,7 +16,7 @@ from dray.scheduler.nodes.core.encryption import (
     list_encrypted_networks,
 )
 from dray.scheduler.nodes.core.observations import Observations
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import CLUSTER_KEY
@@ -30,7 +30,7 @@ STABLE_POLL_INTERVAL_S: Final = 600.0  # for the rotation, since a poll visits a
 
 
 async def run_encryption_changes(
-    environment: ApiEnvironment, observations: Observations, fence: Compare
+    environment: SchedulerEnvironment, observations: Observations, fence: Compare
 ) -> None:
     """Poll until cancelled. All progress is stored, so the next leader continues a change."""
     clock, step, since_s = environment.clock, 0, 0.0

@@ -24,7 +24,7 @@ from dray.names import NodeId, is_run_of, job_of_run, run_name
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import Relay
 from dray.scheduler.state.core.lookup import find_project, find_service
-from dray.scheduler.state.environment import ApiEnvironment, StateProvider
+from dray.scheduler.state.environment import SchedulerEnvironment, StateProvider
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.utils.backoff import Backoff
@@ -75,7 +75,7 @@ class _QueriedNodes:
 class LogMerger:
     """The log queries of one scheduler."""
 
-    def __init__(self, environment: ApiEnvironment, states: StateProvider) -> None:
+    def __init__(self, environment: SchedulerEnvironment, states: StateProvider) -> None:
         """Query nodes through the environment's relays."""
         self._environment = environment
         self._states = states

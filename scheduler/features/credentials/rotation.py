@@ -32,7 +32,7 @@ from dray.scheduler.features.credentials.core import rotation
 from dray.scheduler.features.credentials.core import rotation as secrets_keys
 from dray.scheduler.features.credentials.deploy_keys import warn_of_retired_pins
 from dray.scheduler.planning.reconcile import NodeObservation
-from dray.scheduler.state.environment import ApiEnvironment, HandlerResult
+from dray.scheduler.state.environment import HandlerResult, SchedulerEnvironment
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CA_KEY, SEALING_KEYS_KEY, parse_key
 from dray.scheduler.store.core.records import AuthorityRecord
@@ -168,7 +168,7 @@ class SecretsKeyHandlers(Handlers):
         return await self._writer.commit_or_dry_run(request, draft)
 
 
-async def reencrypt_secrets(environment: ApiEnvironment, fence: Compare) -> None:
+async def reencrypt_secrets(environment: SchedulerEnvironment, fence: Compare) -> None:
     """Activate a new key once all schedulers have it, then re-encrypt with it, forever."""
     store, mirror = environment.store, environment.mirror
     sealer, log = environment.sealer, environment.log

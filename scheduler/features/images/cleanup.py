@@ -19,7 +19,7 @@ from dray.scheduler.features.images.core import (
     list_registry_references,
     map_projects_by_repository,
 )
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.views import (
     ImageInfo,
     ImageLookup,
@@ -45,7 +45,7 @@ _V = TypeVar("_V")
 class ImageCleanup:
     """The image clean-up of one leader term."""
 
-    def __init__(self, environment: ApiEnvironment, used_percent_max: int) -> None:
+    def __init__(self, environment: SchedulerEnvironment, used_percent_max: int) -> None:
         """Clean up the disks that are fuller than `used_percent_max`."""
         self._environment = environment
         self._used_fraction_max = used_percent_max / 100

@@ -19,7 +19,7 @@ from dray.model import NodeCondition, ServiceRecord
 from dray.names import NodeId
 from dray.scheduler.nodes.images import ImageCopier
 from dray.scheduler.planning.rollout.advance import target_revision
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageIdentity, ImageInfo, ImageLayers, ImageLookup, ImageQuery
 
@@ -36,7 +36,7 @@ TARGETS_TRIED_MAX: Final = 3
 class ImageRedundancy:
     """The copies of built images during one leader term. Images go by their names on the nodes."""
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Start without knowing where any image is."""
         self._environment = environment
         self._copier = ImageCopier(environment.relays)

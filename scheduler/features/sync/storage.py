@@ -9,7 +9,7 @@ from typing import Final
 
 from dray.convert import from_bytes
 from dray.errors import Unavailable
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import sync_key
 from dray.scheduler.store.core.records import SyncRecord
@@ -29,7 +29,7 @@ def read_credentials(sealer: Sealer, sync: SyncRecord) -> SyncCredentials:
 
 
 async def update_sync(
-    environment: ApiEnvironment,
+    environment: SchedulerEnvironment,
     sync: SyncRecord,
     change: Callable[[SyncRecord], SyncRecord],
     *fences: Compare,

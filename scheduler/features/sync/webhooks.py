@@ -15,7 +15,7 @@ from dray.addresses import HostPort
 from dray.errors import DrayError, Unavailable
 from dray.scheduler.features.sync.core.changes import request_run
 from dray.scheduler.features.sync.storage import read_credentials, update_sync
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.records import SyncRecord
 from dray.utils.http_client import Transport
 from dray.utils.http_server import Request, Response, serve_request
@@ -32,7 +32,7 @@ _WRITE_INTERVAL_S: Final = 1.0  # a flood of webhooks costs one write per sync i
 class WebhookServer:
     """Serves `POST /sync/PROJECT`."""
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Prepare a server; nothing is opened yet."""
         self._environment = environment
         self._connections: set[asyncio.Task[None]] = set()

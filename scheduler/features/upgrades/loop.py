@@ -18,7 +18,7 @@ from dray.scheduler.features.cluster_backups.feature import BackupConfig, backup
 from dray.scheduler.features.upgrades.core import machine
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts, EtcdFacts, NodeFacts
 from dray.scheduler.nodes.streams import NodeStreams
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import UPGRADE_KEY
@@ -38,7 +38,7 @@ class UpgradeLoop:
 
     def __init__(
         self,
-        environment: ApiEnvironment,
+        environment: SchedulerEnvironment,
         streams: NodeStreams,
         fence: Compare,
         list_members: Callable[[], Awaitable[tuple[EtcdMember, ...]]],

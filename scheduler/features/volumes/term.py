@@ -27,7 +27,7 @@ from dray.scheduler.planning.replication.groups import (
     list_groups,
 )
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import assignment_key, project_key, service_key, volume_key
@@ -58,7 +58,7 @@ class Term:
     """
 
     def __init__(
-        self, environment: ApiEnvironment, fence: Compare, epoch: Epoch, images: ImagePuller
+        self, environment: SchedulerEnvironment, fence: Compare, epoch: Epoch, images: ImagePuller
     ) -> None:
         """Begin a term; `fence` holds while it lasts."""
         self.environment = environment

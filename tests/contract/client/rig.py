@@ -53,7 +53,7 @@ from dray.scheduler.state.core.interfaces import (
     RelayInput,
     RelayOutput,
 )
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import AuthorityRecord, EventBatch, KeyringRecord
@@ -218,7 +218,7 @@ class ApiScheduler:
     @asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
         """Run the mirror and the server."""
-        environment = ApiEnvironment(
+        environment = SchedulerEnvironment(
             self.scheduler_id,
             "0.1.0",
             self.store,

@@ -10,7 +10,7 @@ from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.model import StoreRevision
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from tests.contract.client import rig
 from tests.contract.client.test_access import user
@@ -30,9 +30,9 @@ def _authority(monkeypatch):
         pytest.fail(f"{name} is removed")
 
     own = partial(
-        ApiEnvironment, remove_etcd_member=remove_member, etcd_members_status=current_status
+        SchedulerEnvironment, remove_etcd_member=remove_member, etcd_members_status=current_status
     )
-    monkeypatch.setattr(rig, "ApiEnvironment", own)
+    monkeypatch.setattr(rig, "SchedulerEnvironment", own)
     return CertificateAuthority.new(SystemClock().unix_s())
 
 

@@ -49,7 +49,7 @@ from dray.scheduler.api.managers import ManagerService
 from dray.scheduler.api.service import add_cluster_service
 from dray.scheduler.application.feature import Application
 from dray.scheduler.server import FEATURES
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import AuthorityRecord, KeyringRecord
@@ -152,7 +152,7 @@ async def secure() -> AsyncIterator[Secure]:
     scheduler_id = SchedulerId(an_id(8))
     certificates = CertificateIssuer(scheduler_id, sealer, clock.unix_s, record, HOUR_S)
     callers = Authenticator(lambda: cluster.mirror.snapshot, has_authority=True)
-    environment = ApiEnvironment(
+    environment = SchedulerEnvironment(
         scheduler_id,
         "0.1.0",
         cluster.store,

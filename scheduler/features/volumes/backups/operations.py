@@ -35,7 +35,7 @@ from dray.scheduler.features.volumes.backups.core.volumes import (
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.views import Backup, BackupSelection, SavedBackup
@@ -54,7 +54,7 @@ class BackupOperations:
         results: Stores results and events.
     """
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Start without operations."""
         self.environment = environment
         self.activity = Activity()

@@ -18,7 +18,7 @@ from dray.restic.failures import Failure, has_failure
 from dray.restic.location import derive_node_password, parse_location
 from dray.scheduler.features.volumes.backups.node_jobs import run_node_job
 from dray.scheduler.planning.reconcile.data.copies import NodeObservations
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import BackupCredentials, TransferProgress
@@ -34,7 +34,7 @@ OnProgress = Callable[[TransferProgress], None]
 class Repositories:
     """Gives jobs their target's credentials, and runs them."""
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Store the dependencies."""
         self._environment = environment
         self._node_passwords: dict[str, str] = {}  # by passphrase; deriving one takes 0.1 s

@@ -16,7 +16,7 @@ from dray.scheduler.commands.event_commit import commit_with_events
 from dray.scheduler.features.volumes.backups.core.history import record_failure
 from dray.scheduler.features.volumes.backups.core.status import find_status
 from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
-from dray.scheduler.state.environment import ApiEnvironment
+from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import backup_status_key, backup_target_key
@@ -43,7 +43,7 @@ class ResultStore:
         fence: Holds during the current term; None: there is none, and results are dropped.
     """
 
-    def __init__(self, environment: ApiEnvironment) -> None:
+    def __init__(self, environment: SchedulerEnvironment) -> None:
         """Start without a term."""
         self._environment = environment
         self._lock = asyncio.Lock()
