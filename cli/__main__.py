@@ -7,8 +7,6 @@ import sys
 
 from dray.cli import app
 
-__all__ = ["main"]
-
 
 def main() -> int:
     """Run the command of this process and return its exit status."""

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import CopyOptions
 
-__all__ = ["TarStream", "copy_from_container", "copy_to_container", "unpack_archive"]
 
 CHUNK_BYTES: Final = 65_536
 QUEUED_CHUNKS_MAX: Final = 16  # packed ahead of the network
@@ -62,7 +61,6 @@ async def copy_to_container(client: Client, source: str, options: CopyOptions) -
     """Copy a local path into a container or volume, by the rules of `docker cp`.
 
     Args:
-        client: The cluster.
         source: A path here; of a directory that ends in `/.`, what is in it.
         options: Where to; `follow_links` is about the source.
 
@@ -124,7 +122,6 @@ async def _resolve_remote_symlink(
     """Return the path that a copy writes: a symbolic link stays, and its target is replaced.
 
     Args:
-        client: The cluster.
         options: The destination.
         target: What the engine finds at the end of all links; None: nothing.
     """
@@ -203,9 +200,7 @@ class TarStream:
         """Prepare the archive; packing starts when it is read.
 
         Args:
-            source: What to pack.
             entry: Its name in the archive.
-            follow_links: Pack what symbolic links point at.
         """
         self.content_bytes = 0
         self._source_path = source
@@ -257,7 +252,6 @@ def unpack_archive(file: IO[bytes], place: Path, *, keep_owner: bool, name: str 
     Nothing outside of `place` is written: an archive from a container is not trusted.
 
     Args:
-        file: The archive.
         place: An existing directory to put it into, or the new name of what is unpacked.
         keep_owner: Keep owner and group, as root.
         name: Its name in an existing directory; empty: the one in the archive.

@@ -17,8 +17,6 @@ from dray.cluster.ingress import Acme, is_staging
 from dray.errors import DeadlineExceeded, FailedPrecondition, NotFound, Unimplemented
 from dray.views import CertificateStatus, GetIngressResponse
 
-__all__ = ["renew_certificates", "warn_of_kept_certificates"]
-
 POLL_INTERVAL_S: Final = 0.5
 
 
@@ -28,8 +26,6 @@ async def renew_certificates(
     """Request certificates, and print the outcome for each name.
 
     Args:
-        client: The cluster.
-        context: For the output.
         names: Host names; none: those whose last attempt failed.
         is_all: Every certificate that comes from the ACME CA.
         timeout_s: How long to wait for the outcome; None: not at all.

@@ -36,7 +36,6 @@ async def open_client(context: Caller, *, for_task: TaskId | None = None) -> Asy
     """Yield a client of the configured cluster, and close it afterwards.
 
     Args:
-        context: The settings.
         for_task: The local task on whose behalf the node's certificate is presented.
     """
     settings = context.settings

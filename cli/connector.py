@@ -12,8 +12,6 @@ from dray.cli.context import Context, reload_context
 from dray.client import Client
 from dray.names import TaskId
 
-__all__ = ["ContextConnector"]
-
 
 @dataclass(frozen=True, slots=True)
 class ContextConnector:

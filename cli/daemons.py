@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
     from dray.errors import FailedPrecondition
 
-__all__ = ["DAEMON_ACTIONS", "add_daemon_actions", "explain_missing_dependency", "run_daemon"]
 
 DAEMON_ACTIONS = ("run", "config")
 
@@ -23,7 +22,6 @@ def add_daemon_actions(parser: argparse.ArgumentParser, program: str) -> None:
     """Add the `run` and `config` actions; the remaining arguments go to the daemon.
 
     Args:
-        parser: The command's parser.
         program: "scheduler" or "node".
     """
     parser.add_argument(

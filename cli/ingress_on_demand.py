@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["clear_on_demand_label", "is_awaiting_host_name", "start_proxies", "wait_for_proxies"]
-
 
 async def is_awaiting_host_name(client: Client) -> bool:
     """Return whether the first project with a host name is to enable ingress."""

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import Run
 
-__all__ = ["JobRunFollower"]
 
 RETRY_INTERVAL_S: Final = 1.0  # after the log stream broke
 LOG_STALL_TIMEOUT_S: Final = (

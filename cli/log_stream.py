@@ -8,8 +8,6 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, Unavailable
 from dray.views import LogPositions, LogQuery, StreamLogsResponse
 
-__all__ = ["stream_logs_with_resume"]
-
 RETRY_INTERVAL_S = 1.0  # after a scheduler was lost
 
 
@@ -19,7 +17,6 @@ async def stream_logs_with_resume(
     """Yield the responses to a query; when following, resume where the stream broke.
 
     Args:
-        query: What is wanted.
         stream: Begins a stream.
 
     Raises:

@@ -23,8 +23,6 @@ from dray.node.agent.disk.data_directory import DataDirectory
 if TYPE_CHECKING:
     from dray.node.settings import NodeSettings
 
-__all__ = ["NodeConnectorFactory"]
-
 
 class NodeConnectorFactory:
     """The local node's settings for connecting to its cluster."""
@@ -34,7 +32,6 @@ class NodeConnectorFactory:
 
         Args:
             context: The command's context, which is root's.
-            found: The daemon's settings.
         """
         self._node_storage = DataDirectory(found.data_dir)
         files = found.tls_files

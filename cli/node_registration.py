@@ -19,8 +19,6 @@ from dray.model import Availability
 from dray.tls import TlsFiles
 from dray.views import SlotState
 
-__all__ = ["LocalNodeIdentity", "RegisteredNode", "open_registered_node"]
-
 _STATES_WITH_CONTAINER: Final = frozenset(
     {SlotState.STARTING, SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING}
 )

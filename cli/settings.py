@@ -10,8 +10,6 @@ from typing import Any
 from dray.contexts.settings import ConnectionSettings
 from dray.errors import UsageError
 
-__all__ = ["CliSettings", "OutputFormat"]
-
 
 class OutputFormat(enum.Enum):
     """The output format of results."""

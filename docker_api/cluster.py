@@ -27,8 +27,6 @@ from dray.names import TaskId
 from dray.utils.polling import poll
 from dray.views import ResponseHeader, Service, Task
 
-__all__ = ["CachedCluster", "Connector"]
-
 _CLIENT_LIFETIME_S: Final = 600.0  # then it is replaced, to pick up renewed certificates
 _LEADER_TIMEOUT_S: Final = 20.0  # an election takes 3 to 8 s
 _POLL_INTERVAL_S: Final = 0.25

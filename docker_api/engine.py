@@ -16,8 +16,6 @@ from dray.errors import InvalidRequest, PeerMisbehaved, Unavailable
 from dray.utils.http_client import HttpResponse, Transport, send_request
 from dray.utils.timeouts import cancel_and_wait
 
-__all__ = ["EngineProxy", "EngineReply"]
-
 _REPLY_BYTES_MAX: Final = 67_108_864  # for our own requests: network lists, `/info`
 
 

@@ -26,8 +26,6 @@ from dray.model import Event
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import WatchKind
 
-__all__ = ["EventsHandler"]
-
 _QUEUE_SIZE: Final = 100  # events that wait for a slow reader
 _RETRY_INTERVAL_S: Final = 10.0  # after the cluster's event stream fails
 _EventQueue: TypeAlias = asyncio.Queue[bytes | None]

@@ -10,8 +10,6 @@ from pathlib import Path
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["inherit_sockets", "listen_on_unix_socket"]
-
 
 @contextlib.contextmanager
 def listen_on_unix_socket(path: Path) -> Iterator[socket.socket]:

@@ -32,8 +32,6 @@ from dray.model import JOB_KINDS, TERMINAL_ATTEMPT_STATES, SlotKey
 from dray.names import TaskId
 from dray.views import LogLine, LogPositions, LogQuery, Service, Task
 
-__all__ = ["LogHandlers"]
-
 _RETRY_INTERVAL_S: Final = 1.0  # after a scheduler was lost
 _TAIL_LINES_MAX: Final = 100_000
 _CACHED_SOURCES_MAX: Final = 10_000  # containers of one stream

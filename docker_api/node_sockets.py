@@ -48,8 +48,6 @@ class NodeDockerApi:
 
         Args:
             access: Returns the connector for a task or for the host's root; blocks.
-            engine: The local engine.
-            clock: The time source.
             cache_directory: Where the tasks' last known engine access is kept.
         """
         self._get_connector = access

@@ -41,8 +41,6 @@ from dray.model import ServiceKey
 from dray.names import DOCKER_NETWORK, TaskId, dns_label, is_id
 from dray.views import Node, Service, Task
 
-__all__ = ["ReadHandlers"]
-
 # Services whose tasks are listed one by one; more: all tasks at once.
 _PER_SERVICE_QUERIES_MAX: Final = 8
 _NODE_CACHE_TTL_S: Final = 1.0  # Traefik asks for the node of each task, one after the other

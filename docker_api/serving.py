@@ -60,8 +60,6 @@ class DockerApi:
 
         Args:
             cluster: The cluster, with the caller's credentials.
-            engine: The local engine.
-            clock: The time source.
             gate: Limits the caller's access to the engine; None: only `is_read_only` does.
             is_read_only: Reject all writes, and all reads of the engine's files.
         """

@@ -53,7 +53,6 @@ class IncomingRequest:
         """Read the next request at least up to its headers; None if the client has closed.
 
         Args:
-            reader: The client.
             begun: Bytes of the request that were already read.
 
         Raises:

@@ -70,8 +70,6 @@ from dray.names import check_project_name, check_service_name
 from dray.utils.polling import poll
 from dray.views import Service
 
-__all__ = ["WriteHandlers"]
-
 _PARTIAL_APPLY_WIRE_MINOR: Final = 4  # first `wire_minor` that supports partial applies
 _ON_UNHEALTHY_WIRE_MINOR: Final = 14  # first `wire_minor` that accepts `has_swarm_defaults`
 _RELABEL_WIRE_MINOR: Final = 9  # first `wire_minor` that sets labels without the contents

@@ -14,13 +14,6 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.host.core.proc import is_virtual_interface
 
-__all__ = [
-    "find_default_ipv6_address",
-    "find_source_address",
-    "list_interface_addresses",
-    "read_interface_address",
-]
-
 _SIOCGIFADDR: Final = 0x8915
 _ANY_IPV6_HOST: Final = HostPort("2001:db8::1", 9)  # selects the default route; nothing is sent
 

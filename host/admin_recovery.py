@@ -12,8 +12,6 @@ from dray.host.layout import HostLayout
 from dray.host.setup import ADMIN_USER_NAME
 from dray.host.store.settings import LOOPBACK, read_member_name_and_address
 
-__all__ = ["create_admin_token"]
-
 
 async def create_admin_token(layout: HostLayout) -> tuple[HostPort, str]:
     """Return the local scheduler's address, and a token for one login as an admin.

@@ -89,11 +89,9 @@ async def run_preflight_checks(
     """Return all problems and warnings for this host.
 
     Args:
-        layout: The host's paths.
         advertise: The address at which other nodes reach it; see `detect_advertise_address`.
         is_manager: Whether it will run etcd and a scheduler.
         ranges: The cluster's container and service ranges; empty if not known yet.
-        docker_host: The Docker Engine's socket.
         is_resumed: An earlier attempt is being resumed, so its files and daemons may exist.
         is_new_cluster: Whether the cluster is created here, so that its ranges can still change.
         encryption: Whether it must be able to encrypt.

@@ -18,8 +18,6 @@ from dray.node.session import channels
 if TYPE_CHECKING:
     from dray.node.commands.cleanup import NodeInstallation
 
-__all__ = ["adopt_node_identity", "find_original_node_address", "refuse_if_clone"]
-
 
 async def find_original_node_address(layout: HostLayout) -> str:
     """Return the address of the node that this host was cloned from; empty if not a clone."""

@@ -8,8 +8,6 @@ from dray.host.layout import HostLayout
 from dray.host.releases import activate_release, link_command
 from dray.host.supervision.services import detect_service_manager
 
-__all__ = ["is_node", "restart_daemons", "switch_release"]
-
 
 def is_node(layout: HostLayout) -> bool:
     """Return whether this host has the settings of a daemon. Blocks."""

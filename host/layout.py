@@ -7,8 +7,6 @@ from pathlib import Path
 
 from dray.tls import TlsFiles
 
-__all__ = ["HostLayout"]
-
 
 @dataclass(frozen=True, slots=True)
 class HostLayout:

@@ -89,7 +89,6 @@ class LeaveActions:
         node_registration: None if the cluster is unreachable or the host has no node.
         etcd_membership: None if the host runs no etcd member.
         stop_daemon: Stops and disables a daemon, which may not exist.
-        remove_containers_and_network: Removes containers and their network.
         restore_engine_settings: Restores Docker's settings; returns why it could not, or "".
         remove_files: Removes settings, certificates and data; blocks.
         report_progress: Prints progress.
@@ -250,7 +249,6 @@ def remove_dray_files(layout: HostLayout, data: Path, kept: Path | None) -> None
     """Remove settings, certificates and data; settings last, since they say where the others are.
 
     Args:
-        layout: The host's paths.
         data: The node daemon's directory, if it is elsewhere.
         kept: Where data go that are kept; None: they are removed.
 

@@ -21,8 +21,6 @@ from dray.host.core.engine_settings import (
 from dray.host.layout import HostLayout
 from dray.node.runtime.docker.client import select_api_version
 
-__all__ = ["enable_live_restore", "fetch_docker_info", "undo_live_restore"]
-
 ENGINE_PROCESS_NAME: Final = "dockerd"
 RESPONSE_TIMEOUT_S: Final = 10.0
 POLL_INTERVAL_S: Final = 0.1
@@ -36,7 +34,6 @@ async def enable_live_restore(
 
     Args:
         layout: The host's paths; the previous daemon.json is saved in its data directory.
-        docker_host: The engine's socket.
 
     Returns:
         Why it could not be enabled, as a sentence; empty on success.
@@ -69,10 +66,6 @@ async def undo_live_restore(
     layout: HostLayout, docker_host: str = "unix:///run/docker.sock"
 ) -> str:
     """Put the engine's settings back as they were before `enable_live_restore`.
-
-    Args:
-        layout: This host's.
-        docker_host: The engine's socket.
 
     Returns:
         Why they stay as they are, as a sentence; empty: they are as they were.

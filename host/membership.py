@@ -31,7 +31,6 @@ class ClusterMembership:
         name: The node's name.
         address: Its advertise address.
         docker_host: Its Docker Engine's socket.
-        cluster_id: The cluster's id.
     """
 
     name: str = ""
@@ -70,11 +69,8 @@ class LegacyNode:
     """This host's node in a cluster with an external etcd.
 
     Attributes:
-        name: The node's name.
-        advertise_address: Its advertise address.
         docker_host: Its Docker Engine's socket.
         schedulers: The schedulers that it knows.
-        data_directory: The node's data directory.
     """
 
     name: str
@@ -135,8 +131,6 @@ def check_can_migrate(
     """Refuse a host whose node cannot migrate to the cluster with certificates.
 
     Args:
-        legacy_node: Its node.
-        layout: The host's paths.
         host: Scheduler of the cluster that it is to join.
 
     Raises:

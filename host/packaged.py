@@ -23,8 +23,6 @@ from dray.host.layout import HostLayout
 from dray.host.supervision.services import control_socket_path, detect_service_manager
 from dray.utils.atomic_files import link_file, write_file
 
-__all__ = ["main"]
-
 _RECORD_NAME: Final = ".packaged"  # the versions that packages have installed
 _LEGACY_PROGRAMS: Final = ("bin/dray", "bin/python")
 

@@ -54,11 +54,9 @@ async def confirm_address(
     """Return the address to advertise in a cluster: a mesh address if the host is behind NAT.
 
     Args:
-        steps: The setup of this host.
         options: Its options; an address in them is not questioned.
         address: The result of `resolve_advertise_address`.
         admitted: The cluster's response to its token.
-        cluster: The cluster.
         is_manager: Whether it will run etcd and a scheduler.
 
     Raises:
@@ -88,10 +86,6 @@ async def confirm_address(
 
 async def _detect_nat(advertised: Sequence[HostPort], tls: Tls) -> str | None:
     """Return the address that the managers see this host at, if it is not its own.
-
-    Args:
-        advertised: The schedulers at their advertised addresses.
-        tls: The node's credentials.
 
     Returns:
         Empty if there is no NAT between; None if no manager responds at these addresses.
@@ -126,9 +120,7 @@ async def verify_link(
 
     Args:
         steps: The setup of this host, whose node daemon runs.
-        address: The node's advertise address.
         managers: The schedulers on other hosts.
-        tls: The node's credentials.
         is_manager: Whether this host is a manager too.
 
     Raises:

@@ -35,8 +35,6 @@ from dray.model import NodeCondition
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.tls import Tls
 
-__all__ = ["HostReaddresser", "ReaddressResult"]
-
 _CLIENT_TIMEOUTS: Final = ClientLimits(call_s=3.0, attempt_s=3.0, unreachable_s=3.0)
 
 
@@ -47,7 +45,6 @@ class ReaddressResult:
     Attributes:
         name: The node's name.
         address: Its new advertise address.
-        cluster_id: The cluster's id.
         schedulers: The schedulers that respond, its own first.
     """
 
@@ -83,9 +80,7 @@ class HostReaddresser:
         """Prepare without changing anything.
 
         Args:
-            layout: The host's paths.
             services: Controls its daemons.
-            report: Prints progress and warnings.
             confirm: Asks the user whether to continue without the managers that it is given.
         """
         self._layout = layout

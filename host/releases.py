@@ -32,18 +32,6 @@ from dray.host.store.program import read_recorded_etcd_minor
 from dray.machine.upgrade_job import RELEASES_LOCK_NAME, STAGING_NAME
 from dray.utils.atomic_files import link_file
 
-__all__ = [
-    "SPARE_BYTES",
-    "activate_release",
-    "install_release",
-    "link_command",
-    "list_releases",
-    "list_running_releases",
-    "prune_releases",
-    "read_current_release",
-    "version_sort_key",
-]
-
 SPARE_BYTES: Final = 200 * 10**6  # etcd may share the disk, and stops when that is full
 _TRASH_NAME: Final = ".trash"
 _RENAME_EXCHANGE: Final = 2  # of renameat2(2)
@@ -56,7 +44,6 @@ def install_release(layout: HostLayout, bundle: Path) -> Manifest:
     A damaged installation of the same bundle is repaired. After a failure nothing has changed.
 
     Args:
-        layout: The host's paths.
         bundle: An archive, or an unpacked directory, which is copied.
 
     Raises:

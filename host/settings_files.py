@@ -34,7 +34,6 @@ def write_daemon_settings(
     """Write a daemon's settings file; return whether a running daemon needs a restart.
 
     Args:
-        layout: The host's paths.
         program: "node" or "scheduler".
         command_name: The command that writes them.
         settings: Those that it sets; others that are in the file stay.
@@ -61,7 +60,6 @@ def remove_overriding_env_vars(layout: HostLayout, program: str, settings: Itera
     """Remove variables of a daemon's unit that would override settings; return whether any did.
 
     Args:
-        layout: The host's paths.
         program: "node" or "scheduler".
         settings: Names of the settings.
 

@@ -74,10 +74,8 @@ class CreatedCluster:
     """A cluster that was just created or secured.
 
     Attributes:
-        cluster_id: Its id.
         address: This host's advertise address.
         admin_tls: The first user's credentials.
-        ca_public_key: The public key of its CA.
     """
 
     cluster_id: str
@@ -91,7 +89,6 @@ class JoinedNode:
     """The result of joining a cluster.
 
     Attributes:
-        name: The node's name.
         is_manager: It also runs a scheduler and etcd.
         is_certificate_renewal: It was a member already, and only got a new certificate.
     """
@@ -281,7 +278,6 @@ class HostSetup:
             host: Any scheduler of the cluster.
             text: The token.
             options: This host's name, address and engine.
-            is_manager: Whether to join as a manager.
             former: This host's node in the same cluster before `dray secure`.
 
         Raises:

@@ -57,8 +57,6 @@ from dray.utils.atomic_files import write_file
 from dray.utils.polling import poll
 from dray.views import TokenKind
 
-__all__ = ["HostOptions", "SetupSteps"]
-
 SECRETS_KEY_BYTES: Final = 32
 POLL_INTERVAL_S: Final = 0.2
 DAEMON_DOWN_TIMEOUT_S: Final = 15.0  # a daemon that is down for so long will not come up by itself
@@ -75,7 +73,6 @@ class HostOptions:
     Attributes:
         name: The node's name.
         address: The IP address to advertise; empty to detect it.
-        docker_host: The Docker Engine's socket.
         is_behind_nat: Advertise a mesh address, even if no NAT is detected.
     """
 
@@ -149,7 +146,6 @@ class SetupSteps:
         """Run the preflight checks; print warnings, and return those that prevent encryption.
 
         Args:
-            options: This host's options.
             address: Its advertise address.
             is_manager: Whether it will run etcd and a scheduler.
             ranges: The cluster's IP ranges, if known.

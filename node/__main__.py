@@ -14,8 +14,6 @@ from dray.errors import InvalidRequest
 from dray.node.settings import NodeSettings
 from dray.utils.priority import raise_daemon_priority
 
-__all__ = ["main"]
-
 # Placeholders for required settings that the doctor does not use; a shell lacks the unit's
 # variables.
 DOCTOR_PLACEHOLDER_FLAGS: Final = (

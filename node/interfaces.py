@@ -32,17 +32,6 @@ from dray.names import NodeId, TaskId
 from dray.node.core.running_requests import TcpConnection
 from dray.node.runtime.interface import ContainerNetwork
 
-__all__ = [
-    "AttachRefused",
-    "Discovery",
-    "NetworkConfig",
-    "NetworkPeer",
-    "NodeNetwork",
-    "PublicKeys",
-    "TaskNetworkAttachment",
-    "ViewSource",
-]
-
 PublicKeys: TypeAlias = tuple[tuple[int, str], ...]
 """A node's WireGuard keys in base64, each after its key number."""
 
@@ -52,7 +41,6 @@ class NetworkPeer:
     """Another node, with the subnet of its containers.
 
     Attributes:
-        node_id: The node.
         address: IP address by which it is reached.
         subnet: Its share of the cluster's range, CIDR.
         subnet6: Unused: its IPv6 share follows from `subnet`.
@@ -77,7 +65,6 @@ class NetworkConfig:
     """The complete configuration of the node's network.
 
     Attributes:
-        node_id: This node.
         address: IP address by which peers reach it.
         subnet: Its share of the cluster's range, CIDR.
         range_cidr: The cluster's range.
@@ -180,7 +167,6 @@ class NodeNetwork(Protocol):
         A task that is attached already gets the same addresses.
 
         Args:
-            task: The task.
             template: Its specification, with the network mode.
             parts: The networks of its project.
             ports: All published ports of its service; those in host mode listen on this node.

@@ -25,8 +25,6 @@ from dray.daemon.settings import (
 from dray.errors import InvalidRequest
 from dray.names import check_label
 
-__all__ = ["NodeSettings"]
-
 
 def _validate_node_name(name: str) -> str:
     try:

@@ -18,7 +18,6 @@ from dray.utils.priority import raise_daemon_priority
 if TYPE_CHECKING:
     from dray.scheduler.server import Server
 
-__all__ = ["main"]
 
 THREAD_SWITCH_INTERVAL_S: Final = 0.001  # the planning thread yields to the event loop this often
 

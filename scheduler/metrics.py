@@ -14,8 +14,6 @@ from dray.model import NodeCondition, ServiceKey
 from dray.scheduler.store.interface import StoreStatus
 from dray.views import CertificateStatus, RoundStatus, ServiceScaling
 
-__all__ = ["BUCKET_BOUNDS_S", "DurationHistogram", "Labels", "Metrics", "ScalarMetric"]
-
 BUCKET_BOUNDS_S: Final = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0)
 Labels: TypeAlias = tuple[str, ...]
 
@@ -25,8 +23,6 @@ class ScalarMetric:
     """A counter or a gauge.
 
     Attributes:
-        help_text: The help text.
-        label_names: The label names.
         is_counter: Whether it only grows.
         values: By label values. Another thread copies it.
     """
@@ -50,9 +46,7 @@ class DurationHistogram:
     """A histogram of durations.
 
     Attributes:
-        help_text: The help text.
         bucket_counts: One count per bucket of `BUCKET_BOUNDS_S`, and one above the last bound.
-        sum_s: The sum of all durations.
     """
 
     help_text: str

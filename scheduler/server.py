@@ -98,8 +98,6 @@ from dray.tls import (
 )
 from dray.views import RoundStatus
 
-__all__ = ["Server"]
-
 # Problems are found in this order; services come last, so that they crowd out no others.
 FEATURES: Final = (
     CLUSTER,

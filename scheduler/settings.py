@@ -25,8 +25,6 @@ from dray.errors import InvalidRequest
 from dray.scheduler.planning.node_classes import parse_node_classes
 from dray.scheduler.planning.placement import PlacementRules
 
-__all__ = ["SchedulerSettings"]
-
 
 class SchedulerSettings(DaemonSettings):
     """Run a scheduler: it serves the API, and leads the cluster when it is elected."""

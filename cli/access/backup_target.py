@@ -14,7 +14,6 @@ from dray.errors import UsageError
 if TYPE_CHECKING:
     from dray.restic.access import RepositoryAccess
 
-__all__ = ["add_target_flags", "list_target_flags", "read_target_access"]
 
 _FILE_BYTES_MAX: Final = 512 * 1_024  # a system's CA bundle has about 220 KiB
 _S3_KEYS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")

@@ -16,8 +16,6 @@ from dray.errors import DrayError
 from dray.tls import Tls
 from dray.views import User
 
-__all__ = ["fetch_user", "save_login_context"]
-
 _HOST_CHARS_IN_NAME_MAX: Final = 60  # characters of a host in a context's name
 _CLIENT_TIMEOUTS: Final = ClientLimits(call_s=5.0, attempt_s=5.0, unreachable_s=3.0)
 
@@ -35,12 +33,8 @@ def save_login_context(
     """Save a context, make it current, and return it.
 
     Args:
-        contexts: The user's context store.
         hosts: Scheduler addresses; the first is known to be reachable from here.
-        tls: The user's credentials.
-        user: The user's name.
         known: The cluster's record of the user; None if it could not be fetched.
-        cluster_id: The cluster's id.
         name: The context to create or replace. If empty, that of this user's earlier login to this
             cluster, or an unused name.
 

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["CreatedToken", "create_token", "pin_ca", "read_ca_public_key"]
 
 _COMMAND_TEMPLATE_BY_KIND: Final = {
     TokenKind.WORKER: "dray join {address} --token {token}",
@@ -92,7 +91,6 @@ async def create_token(
     """Create a token.
 
     Args:
-        client: A client of the cluster.
         authority: The public key of the cluster's CA.
         kind: Whether it admits a worker, a manager or a user.
         user: The user that it logs in.

@@ -97,7 +97,6 @@ def add_format_flag(
     """Add `--format`.
 
     Args:
-        parser: The command's parser.
         formats: The formats that the command supports; all if none is given.
         default: `argparse.SUPPRESS` if both a command and its action have the flag.
     """

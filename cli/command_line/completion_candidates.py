@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["CANDIDATE_LISTERS_BY_KIND", "kind_of_next_argument", "list_candidates"]
 
 RESPONSE_TIMEOUT_S: Final = 1.0  # short, because the user is waiting after pressing Tab
 _T = TypeVar("_T")

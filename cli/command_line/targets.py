@@ -16,17 +16,6 @@ from dray.cli.command_line.arguments import add_compose_load_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
 
-__all__ = [
-    "NoProjectError",
-    "ServiceTarget",
-    "add_project_flags",
-    "list_compose_file_services",
-    "parse_services",
-    "parse_target",
-    "project_from_flags",
-    "resolve_project",
-]
-
 
 class NoProjectError(UsageError):
     """Neither the command line, the environment nor a Compose file names a project."""
@@ -50,7 +39,6 @@ def add_project_flags(
     """Add `-p` and the other flags that the project's name may depend on.
 
     Args:
-        parser: The command's parser.
         has_short_file: Whether `-f` is available as short for `--file`.
         default: The help's description of the default project.
     """

@@ -14,8 +14,6 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.errors import DrayError, ErrorCode, NotFound
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray alert add ntfys://ntfy.example.com/ops": "send all problems to ntfy",
     "dray alert add https://example.com/hook -p shop": "post those of shop as JSON",

@@ -14,8 +14,6 @@ from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray authority show": "see who still depends on an old CA",
     "dray authority replace": "start a CA rotation",

@@ -12,8 +12,6 @@ from dray.cli.access.secret_input import add_passphrase_flag, read_passphrase
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray backup cluster.backup": "save the cluster; prompts for a passphrase",
     "dray backup /srv/backups --keep 14 --passphrase-file /etc/dray/passphrase": "from cron",

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import BackupCredentials, BackupTargetSpec
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray backup-target add offsite s3://my-bucket/dray": "uses your AWS_* variables",

@@ -16,8 +16,6 @@ from dray.cli.context import Context
 from dray.cli.daemons import DAEMON_ACTIONS
 from dray.cli.exit_status import ExitCode
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"source <(dray completion bash)": "enable completion in this shell"}
 
 _BASH_TEMPLATE: Final = """\

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from dray.compose import LoadRequest, Problem
     from dray.compose.canonical.config import CanonicalProject, ReadResult
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray config": "print the merged file, with variables replaced",

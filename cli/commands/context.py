@@ -14,8 +14,6 @@ from dray.cli.command_line.arguments import add_actions, add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray context ls": "list the clusters that you have logged in to",
     "dray context use staging": "send all later commands to staging",

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from dray.cli.views.cost import CostView
     from dray.client import Client
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {"dray cost": "show costs, from the nodes' `price` labels"}
 

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import CopyOptions
 
-__all__ = ["add_arguments", "copy_and_report", "parse_source_and_target", "run"]
 
 EXAMPLES = {"dray cp shop/web.1:/etc/nginx/nginx.conf .": "copy a file out of replica 1"}
 

@@ -12,8 +12,6 @@ from pathlib import Path
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray daemon": "run the daemons in the foreground, as root"}
 
 

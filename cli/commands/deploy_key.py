@@ -22,7 +22,6 @@ from dray.errors import InvalidRequest, UsageError
 if TYPE_CHECKING:
     from dray.views import OidcRule
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray deploy-key add ci": "create a secret key that logs in as ci",

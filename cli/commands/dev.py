@@ -14,7 +14,6 @@ from dray.cluster.ports import API_PORT
 if TYPE_CHECKING:
     from dray.cli.dev import DevSettings
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {"dray dev": "run a one-node cluster until Ctrl-C"}
 

@@ -15,8 +15,6 @@ from dray.cli.command_line.targets import (
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray dns db -p shop --service web": "resolve db as a container of web would"}
 
 

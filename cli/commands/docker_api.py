@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
     from dray.node.settings import NodeSettings
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {"dray docker-api --read-only --socket /srv/docker.sock": "serve a read-only socket"}
 

@@ -15,7 +15,6 @@ from dray.errors import NotFound, Unimplemented
 if TYPE_CHECKING:
     from dray.client import Client, Write
 
-__all__ = ["add_arguments", "remove_services", "run"]
 
 EXAMPLES = {
     "dray down -p shop": "remove the project shop, but keep its volumes",

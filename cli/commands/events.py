@@ -16,7 +16,6 @@ from dray.utils.terminal_text import escape_line
 if TYPE_CHECKING:
     from dray.model import Event
 
-__all__ = ["add_arguments", "follow", "run"]
 
 EXAMPLES = {
     "dray events --warnings --since 1h": "show what went wrong in the last hour",

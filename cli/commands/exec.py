@@ -13,7 +13,6 @@ from dray.cli.exit_status import UsageError
 if TYPE_CHECKING:
     from dray.views import ExecStart
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray exec shop/web sh": "open a shell in a replica of web",

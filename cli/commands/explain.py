@@ -9,8 +9,6 @@ from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray explain shop/web": "find out why web is pending, crashing or not updated"}
 
 LOG_LINES_MAX = 100

@@ -9,8 +9,6 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray failover --delay 30s": "wait 30 s before replacing a lost node's tasks",
     "dray failover --zone-delay 10m": "wait 10 min for a zone that is cut off",

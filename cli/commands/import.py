@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from dray.cli.swarm.importing import CompletedMigrationStep
     from dray.views import Node
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray import swarm": "write Compose files and a migration plan; change nothing",

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.cluster.ingress import Acme
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray ingress enable --email ops@example.com": "serve HTTPS with Let's Encrypt",

@@ -23,7 +23,6 @@ from dray.errors import AlreadyExists
 if TYPE_CHECKING:
     from dray.host.setup import CreatedCluster, HostOptions
 
-__all__ = ["add_arguments", "cluster_to_json", "run", "save_admin_context"]
 
 EXAMPLES = {
     "dray init root@192.0.2.1": "create a cluster on that host over ssh, and log in",

@@ -15,8 +15,6 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.errors import FailedPrecondition, UsageError
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray install dray-0.2.0-linux-amd64.tar.zst": "verify a bundle and install it",
     "dray install --activate": "switch this node to the bundle of this command",

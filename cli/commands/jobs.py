@@ -9,8 +9,6 @@ from dray.cli.command_line.targets import add_project_flags, parse_services, pro
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray jobs": "list all jobs", "dray jobs shop/backup": "list the runs of one job"}
 
 

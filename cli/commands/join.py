@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from dray.host.membership import LegacyNode
     from dray.host.setup import HostOptions, HostSetup
 
-__all__ = ["add_arguments", "add_host_flags", "add_nat_flag", "prepare_host_setup", "run"]
 
 EXAMPLES = {
     "dray join 192.0.2.1 --token - < token.txt": "join as a worker, as root",

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from dray.host.leaving import CleanupResult, LeaveActions, NodeRegistration
     from dray.node.commands.cleanup import NodeInstallation
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {"dray leave": "move this node's tasks away, then leave the cluster"}
 

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from dray.client.joining import JoinResult
     from dray.views import User
 
-__all__ = ["add_arguments", "open_context_store", "redeem_login_token", "run"]
 
 EXAMPLES = {"dray login 192.0.2.1 --name production": "log in; prompts for the token"}
 

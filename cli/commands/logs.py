@@ -18,7 +18,6 @@ from dray.utils.terminal_text import get_raw_stream
 if TYPE_CHECKING:
     from dray.views import LogLine, LogQuery, RouteStatus, StreamLogsResponse
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray logs -f shop/web": "follow the logs of all replicas",

@@ -8,8 +8,6 @@ from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray ls --format json": "list projects for a script"}
 
 

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import NetworkEncryption
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray network encrypt": "test WireGuard between all nodes, then switch to it",

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import Availability
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray node ls": "list nodes with their conditions and faults",

@@ -12,7 +12,6 @@ from dray.cli.exit_status import ExitCode, UsageError
 if TYPE_CHECKING:
     from dray.model import PublishedPort
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {"dray port shop/web 80": "show where container port 80 is published"}
 

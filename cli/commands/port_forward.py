@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import TaskTarget
 
-__all__ = ["PortPair", "add_arguments", "parse_port_pair", "run"]
 
 EXAMPLES = {"dray port-forward shop/db 15432:5432": "reach db at 127.0.0.1:15432"}
 

@@ -9,8 +9,6 @@ from dray.cli.command_line.targets import add_project_flags, parse_target
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray promote shop/web": "give the new revision all the traffic"}
 
 

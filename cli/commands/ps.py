@@ -15,8 +15,6 @@ from dray.cli.command_line.targets import (
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray ps -p shop": "list the tasks of shop",
     "dray ps -a shop/worker": "include crashed containers and replaced tasks",

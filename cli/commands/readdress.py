@@ -23,7 +23,6 @@ from dray.errors import FailedPrecondition, InvalidRequest
 if TYPE_CHECKING:
     from dray.host.readdressing import ReaddressResult
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {"dray readdress --advertise 192.0.2.20": "announce this node's new address"}
 

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import RebalanceGoal, RebalanceSettings
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray rebalance": "show the moves that would balance the nodes",

@@ -13,8 +13,6 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray recover-admin": "log in after every admin's login has expired"}
 
 

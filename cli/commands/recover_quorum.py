@@ -15,8 +15,6 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.errors import FailedPrecondition
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray recover-quorum": "continue with this manager as the only one"}
 
 

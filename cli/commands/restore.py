@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from dray.host.store.encryption import BackupSecret
     from dray.restic.repository import Snapshot
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray restore cluster.backup": "restore the cluster on this host",

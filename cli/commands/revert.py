@@ -13,7 +13,6 @@ from dray.cli.exit_status import ExitCode, UsageError
 if TYPE_CHECKING:
     from dray.views import RevertProjectDataResponse, RevertProjectResponse
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray revert shop/web": "roll back to the last revision that worked",

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import RunOptions
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray run shop/backup": "run the job backup now, and print its output",

@@ -7,8 +7,6 @@ import argparse
 from dray.cli.context import Context
 from dray.cli.daemons import add_daemon_actions, run_daemon
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray scheduler run": "run a scheduler in the foreground",
     "dray scheduler config": "show each setting and its source",

@@ -7,8 +7,6 @@ import argparse
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray schema > compose.schema.json": "save the schema for your editor"}
 
 

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import GetProjectResponse
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray secrets ls -p shop": "see which services use each secret, and its age",

@@ -14,8 +14,6 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray secure": "migrate a cluster from an external etcd to mTLS and managed etcd"}
 
 

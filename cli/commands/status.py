@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import GetStatusResponse, Problem
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray status": "check the leader, etcd and the nodes, and list the problems",

@@ -197,8 +197,6 @@ async def fetch_services(client: Client, project: str, names: list[str]) -> dict
     """Return services of a project by name.
 
     Args:
-        client: The cluster.
-        project: The project.
         names: Only these; empty: all.
 
     Raises:

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import SyncCredentials
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray sync add https://example.com/shop.git": "deploy shop from the branch main",

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from dray.cli.storage.core import NodePrunePlan
     from dray.client import Client
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray system df": "show disk usage on all nodes",

@@ -18,7 +18,6 @@ from dray.cli.exit_status import ExitCode
 if TYPE_CHECKING:
     from dray.cli.access.tokens import CreatedToken
 
-__all__ = ["add_arguments", "print_join_command", "run"]
 
 EXAMPLES = {
     "dray token create --ttl 1h": "create a token for workers, valid for an hour",

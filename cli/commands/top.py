@@ -13,7 +13,6 @@ from dray.cli.exit_status import ExitCode
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {"dray top -p shop --once": "print the resource usage of shop once"}
 

@@ -19,14 +19,6 @@ if TYPE_CHECKING:
     from dray.cli.ui.startup_screen import StartupScreen
     from dray.views import GetClusterInfoResponse
 
-__all__ = [
-    "TEXTUAL_INSTALL_COMMAND",
-    "add_arguments",
-    "is_terminal",
-    "is_textual_installed",
-    "run",
-    "run_tui",
-]
 
 EXAMPLES = {"dray ui nodes": "open the list of nodes"}
 

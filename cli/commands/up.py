@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from dray.model import ProjectSpec
     from dray.views import ApplyProjectResponse
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray up": "deploy compose.yaml of this directory, and wait until it runs",

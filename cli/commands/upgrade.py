@@ -15,8 +15,6 @@ from dray.cli.command_line.arguments import add_format_flag, add_ready_timeout_f
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {
     "dray upgrade dray-0.2.0-linux-amd64.tar.zst": "upgrade all nodes, and follow it",
     "dray upgrade": "show how far it is, or why it has stopped",

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from dray.model import ContainerLimits
     from dray.views import Quota, User
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray user add eve --role deployer --project 'shop*'": "let eve deploy matching projects",

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from dray.cli.views.installation import ComponentVersion
     from dray.client import Client
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray version": "check which nodes still need an upgrade",

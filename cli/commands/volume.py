@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import StoredVolume, VolumeTarget
 
-__all__ = ["add_arguments", "run"]
 
 EXAMPLES = {
     "dray volume ls -p shop --size": "list the volumes of shop with their sizes",
@@ -245,11 +244,8 @@ async def _find_volumes(
     """Return the named volumes, each with its node.
 
     Args:
-        client: The cluster.
         context: Receives warnings about nodes that do not respond, which may have them too.
-        names: The volumes' names.
         nodes: The nodes to search; empty for all.
-        with_sizes: Also measure their sizes.
         is_sure: Refuse unless all nodes respond, because one may have newer data.
         is_removal: Do not prefer the current copy over stale ones: the user must name the node.
 

@@ -7,8 +7,6 @@ import argparse
 from dray.cli.command_line.arguments import add_compose_flags
 from dray.cli.context import Context
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray watch web": "deploy web, then sync or rebuild it when its files change"}
 
 

@@ -9,8 +9,6 @@ from typing import Final
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray web --port 7480": "serve the dashboard on a fixed port, for an SSH tunnel"}
 
 REQUIRED_MODULES: Final = ("jinja2", "leather", "starlette", "uvicorn")

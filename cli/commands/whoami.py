@@ -10,8 +10,6 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
-__all__ = ["add_arguments", "run"]
-
 EXAMPLES = {"dray --context production whoami": "show your role in production"}
 
 

@@ -11,7 +11,6 @@ from dray.views import RolloutState
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["fetch_deployed_spec"]
 
 _ROLLBACK_STATES: Final = (RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK)
 

@@ -16,8 +16,6 @@ from dray.model import ProjectSpec
 if TYPE_CHECKING:
     from dray.compose.canonical.config import CanonicalProject
 
-__all__ = ["find_mount_problems", "find_request_problems"]
-
 
 def find_request_problems(project: ProjectSpec, canonical: CanonicalProject) -> tuple[Problem, ...]:
     """Return why no request can carry a project, such as a service that is too large."""

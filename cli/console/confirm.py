@@ -13,8 +13,6 @@ if TYPE_CHECKING:
 
     from dray.cli.context import Context
 
-__all__ = ["ask_yes_no", "require_confirmation"]
-
 
 def ask_yes_no(context: Context, question: str) -> bool:
     """Return whether the answer is yes; anything else is a no."""

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.deploy.rollout.progress import RolloutTracker, ServiceProgress
 
-__all__ = ["fit_to_screen", "format_progress_cells", "progress_display"]
 
 PROGRESS_BAR_WIDTH: Final = 10
 REDRAWS_PER_S: Final = 8
@@ -89,7 +88,6 @@ def fit_to_screen(
 
     Args:
         found: All services, in order.
-        columns: The terminal's width.
         rows_max: The available height.
         note_lines_max: The maximum number of note lines per service.
     """

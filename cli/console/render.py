@@ -15,7 +15,6 @@ from dray.utils.terminal_text import escape_controls, get_raw_stream, has_contro
 if TYPE_CHECKING:
     from rich.table import Table as RichTable
 
-__all__ = ["PIPED_OUTPUT_WIDTH", "to_rich_table", "write_json_or_yaml", "write_table", "write_view"]
 
 # The width used for pipes, so that nothing is wrapped or cut for a program.
 PIPED_OUTPUT_WIDTH: Final = 10_000
@@ -36,10 +35,6 @@ def write_view(
     """Write a view.
 
     Args:
-        view: What to show.
-        output_format: For people or for programs.
-        stream: Where to.
-        is_color: Whether a terminal gets colours.
         environment: Its `TERM` and `COLUMNS` tell of a terminal.
     """
     if output_format is not OutputFormat.TABLE:
@@ -73,10 +68,7 @@ def write_table(table: Table, stream: TextIO, width: int | None, *, is_bold: boo
     rich is used only for wrapping: it takes as long to import as gRPC, and 1 s for 2,000 rows.
 
     Args:
-        table: The table.
-        stream: The destination.
         width: The terminal's width; None for a pipe, where each row keeps all its cells.
-        is_bold: Whether the headings are bold.
     """
     columns, *rows = (tuple(map(escape_controls, row)) for row in (table.columns, *table.rows))
     table = replace(table, columns=columns, rows=tuple(rows))  # first, since escapes take space

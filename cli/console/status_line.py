@@ -7,8 +7,6 @@ from typing import Final, TextIO
 
 from dray.utils.terminal_text import escape_line, get_raw_stream
 
-__all__ = ["StatusLine"]
-
 _CLEAR_LINE: Final = "\r\x1b[K"  # carriage return, then erase the line
 
 

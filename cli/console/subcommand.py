@@ -12,8 +12,6 @@ from collections.abc import Sequence
 from dray.utils.processes import start_process
 from dray.utils.terminal_text import escape_line
 
-__all__ = ["run_in_terminal"]
-
 
 async def run_in_terminal(arguments: Sequence[str], access: Sequence[str]) -> None:
     """Run a command in this terminal, then wait for the user to press Enter.

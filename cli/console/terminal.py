@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from dray.client import Client, ExecSession
     from dray.views import ExecStart
 
-__all__ = ["AttachedTerminal", "run_attached", "terminal_size"]
 
 STDIN_READ_BYTES_MAX: Final = 32_768  # read at once
 QUEUED_INPUTS_MAX: Final = 64  # queued input chunks; when full, reading pauses

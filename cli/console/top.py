@@ -12,7 +12,6 @@ if TYPE_CHECKING:
 
     from dray.cli.views.top import TopState
 
-__all__ = ["render_top_screen"]
 
 _HEALTHY_STATES: Final = frozenset({"ready", "running", "completed"})
 _TRANSITIONAL_STATES: Final = frozenset({"starting", "pending", "stopping"})

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.views import TransferProgress
 
-__all__ = ["TransferDisplay"]
 
 LOG_INTERVAL_S: Final = 10.0  # between lines when the output is no terminal
 

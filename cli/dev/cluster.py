@@ -30,8 +30,6 @@ from dray.utils.polling import poll
 from dray.utils.processes import start_process
 from dray.utils.programs import PIPE, STDOUT
 
-__all__ = ["DevCluster", "DevSettings", "create_supervisor"]
-
 LOOPBACK_HOST: Final = "127.0.0.1"
 CONNECT_TIMEOUT_S: Final = 1.0
 POLL_INTERVAL_S: Final = 0.1
@@ -56,9 +54,7 @@ class DevSettings:
         docker_host: The Docker Engine's socket, "unix:///…".
         api_port: The scheduler's API port.
         etcd_port: etcd's client port; the next one is its peer port.
-        gossip_port: The node's gossip port.
         metrics_port: The scheduler's metrics port; the next one is the node's.
-        node_name: The node's name.
     """
 
     data_directory: Path

@@ -37,8 +37,6 @@ from dray.cluster.ports import API_PORT
 from dray.errors import DrayError, FailedPrecondition
 from dray.views import Node, TokenKind
 
-__all__ = ["add_nodes", "print_user_data"]
-
 USER_DATA_TTL_S: Final = 3600.0
 
 
@@ -47,7 +45,6 @@ class _Cluster:
     """What new nodes need to know about the cluster.
 
     Attributes:
-        cluster_id: Its id.
         version: The leader's version.
         nodes: Its nodes by id.
         managers: The addresses to join at: the advertised ones first, then public ones.

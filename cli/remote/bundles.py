@@ -22,7 +22,6 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-__all__ = ["SEARCHED_DIRECTORIES", "Bundle", "find_bundle", "prepare_bundle"]
 
 SEARCHED_DIRECTORIES = (Path(), Path("dist"))
 
@@ -33,7 +32,6 @@ class Bundle:
 
     Attributes:
         archive: The file.
-        manifest: Its manifest.
         sha256: The file's digest.
     """
 
@@ -47,7 +45,6 @@ def find_bundle(given: Sequence[Path], architecture: str, version: str) -> Path:
 
     Args:
         given: The files of `--bundle`. If there are any, they are used whatever their version.
-        architecture: The host's.
         version: The cluster's; empty for a new cluster, which gets the latest.
 
     Raises:

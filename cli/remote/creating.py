@@ -23,15 +23,11 @@ from dray.contexts.saved_context import SavedContext
 from dray.contexts.store import ContextStore
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 
-__all__ = ["create_cluster"]
-
 
 async def create_cluster(args: argparse.Namespace, context: Context, flags: Sequence[str]) -> None:
     """Create the cluster, or resume an earlier attempt.
 
     Args:
-        args: The command line.
-        context: The command's context.
         flags: Those for `dray init` on the host.
 
     Raises:

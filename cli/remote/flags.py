@@ -10,8 +10,6 @@ from dray.cli.command_line.arguments import parse_duration_s
 from dray.cli.commands.join import add_host_flags, add_nat_flag
 from dray.cli.exit_status import UsageError
 
-__all__ = ["add_node_add_arguments", "add_ssh_flags", "validate_node_add_arguments"]
-
 
 def add_ssh_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that both commands have."""

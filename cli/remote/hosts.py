@@ -185,7 +185,6 @@ class RemoteSetup:
         """Find the problems and the bundle of each host that is not a node yet.
 
         Args:
-            hosts: The hosts.
             version: The cluster's version; empty for a new cluster.
         """
         bundles: dict[str, Bundle | DrayError] = {}

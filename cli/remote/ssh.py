@@ -25,8 +25,6 @@ from dray.errors import DrayError, FailedPrecondition, Unavailable, UsageError
 from dray.utils.processes import start_process
 from dray.utils.programs import PIPE, STDOUT
 
-__all__ = ["STEP_TIMEOUT_S", "SshSession", "read_steps", "validate_destination"]
-
 STEP_TIMEOUT_S: Final = 2 * 3600.0  # a slow uplink needs long for a bundle
 LOGIN_TIMEOUT_S: Final = 600.0  # includes the user's answers to ssh's questions
 _SSH_FAILED: Final = 255
@@ -160,7 +158,6 @@ class SshSession:
         """Run calls of host.sh's functions as root, and return the last lines of their output.
 
         Args:
-            script: The calls.
             upload: A file for their standard input.
             report: Gets each line at once.
 

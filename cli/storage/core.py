@@ -14,19 +14,6 @@ from dray.views import StoredVolume
 if TYPE_CHECKING:
     from dray.views import ProtectedVolume, ReplicatedVolume, StorageAnswer, StoredImage
 
-__all__ = [
-    "UNTAGGED_NAME",
-    "ClusterImage",
-    "NodePrunePlan",
-    "NodeVolume",
-    "find_companion_volumes",
-    "find_volumes_by_name",
-    "group_images_by_tag",
-    "is_anonymous",
-    "list_node_volumes",
-    "plan_prune",
-    "volume_display_name",
-]
 
 UNTAGGED_NAME: Final = "<none>"
 _ANONYMOUS_VOLUME_NAME: Final = re.compile(r"[0-9a-f]{64}")
@@ -67,7 +54,6 @@ def group_images_by_tag(
     """Return each image tag once, merged across the nodes.
 
     Args:
-        nodes: Each node's storage.
         wanted: The image references of each service.
     """
     copies_by_tag: dict[tuple[str, str], list[tuple[str, StoredImage]]] = {}
@@ -217,7 +203,6 @@ def plan_prune(
     Images that containers use are kept, even if the containers have exited.
 
     Args:
-        nodes: Each node's storage.
         needed: The images that services use or may roll back to.
         is_all: Include tagged images.
         with_volumes: Include anonymous volumes that dray has kept and no container mounts.

@@ -35,9 +35,7 @@ async def fetch_inventory(
     """Ask nodes what they store.
 
     Args:
-        client: The cluster.
         names: The nodes; empty: all.
-        with_sizes: Also how large volumes are.
 
     Raises:
         UsageError: There is no such node.

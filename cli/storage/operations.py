@@ -10,8 +10,6 @@ from dray.cli.connection import open_client, print_warnings
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
-__all__ = ["cancel_operation", "note_if_interrupted"]
-
 
 @contextlib.contextmanager
 def note_if_interrupted(context: Context, name: str) -> Iterator[None]:

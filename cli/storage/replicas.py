@@ -117,8 +117,6 @@ async def recover_volume(
     """Replace the lost copy of a volume by a replica, give it up, or choose the current one.
 
     Args:
-        args: The arguments.
-        context: Where the command runs.
         confirm: Asks a question, and raises unless the answer is yes.
     """
     name, source = args.volume, args.source

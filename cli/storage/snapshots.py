@@ -17,8 +17,6 @@ from dray.errors import DrayError, PeerMisbehaved
 from dray.units import format_duration
 from dray.views import RevertProjectDataResponse
 
-__all__ = ["fork_volume", "revert_with_data"]
-
 
 async def fork_volume(
     args: argparse.Namespace, context: Context, confirm: Callable[[str], None]

@@ -20,8 +20,6 @@ from dray.errors import DrayError
 from dray.restic.selection import parse_moment
 from dray.views import BackupSelection, RestoreVolumeResponse
 
-__all__ = ["run_backup_action"]
-
 
 async def run_backup_action(
     args: argparse.Namespace, context: Context, confirm: Callable[[str], None]

@@ -81,9 +81,6 @@ async def back_up_volume(
     """Write a volume into a new file, which appears once it is complete and verified.
 
     Args:
-        client: The cluster.
-        volume: What to save.
-        path: The file.
         is_in_use: Containers may write to the volume, so a difference is only a warning.
 
     Returns:

@@ -45,13 +45,6 @@ if TYPE_CHECKING:
 
 _PORT_TAKEOVER_WIRE_MINOR: Final = 5  # first `wire_minor` that takes ports over
 
-__all__ = [
-    "SECRETS_PROJECT",
-    "CompletedMigrationStep",
-    "apply_plan",
-    "select_steps",
-    "write_migration_plan",
-]
 
 SECRETS_PROJECT: Final = "swarm-secrets"
 """The project that holds the secrets copied from the Swarm; stacks declare them external."""
@@ -76,10 +69,8 @@ async def write_migration_plan(
     """Read the Swarm, write its files except those that the user changed, and return the plan.
 
     Args:
-        directory: The output directory.
         context: Receives warnings about files that differ from the Swarm's state.
         engine: The engine of a Swarm manager.
-        nodes: The nodes of dray's cluster.
 
     Raises:
         DrayError: The Swarm cannot be read, or the files cannot be written.

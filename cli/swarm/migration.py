@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.clock import Clock
 
-__all__ = ["Migrator"]
 
 _EARLY_START_TIMEOUT_S: Final = 30.0  # to start before the services they may need are stopped
 _PORT_PUBLISH_TIMEOUT_S: Final = 40.0  # nodes check their ports at least every 30 s
@@ -60,9 +59,6 @@ class Migrator:
         """Prepare without changing anything.
 
         Args:
-            swarm: The Swarm's services.
-            client: The cluster.
-            context: Receives progress and warnings.
             clock: For waits, and to measure downtime.
             timeout_s: How long a project may take to start.
         """
@@ -212,8 +208,6 @@ class Migrator:
         """Apply projects, and wait until they converge.
 
         Args:
-            projects: The projects.
-            credentials: The registry logins for the nodes.
             awaited: The (project, service) pairs whose start time is returned.
             ignores_ports: The Swarm still listens on the ports in ingress mode.
 

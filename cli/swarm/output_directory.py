@@ -17,16 +17,6 @@ from dray.files import DiskFiles
 from dray.model import string_map
 from dray.utils.atomic_files import write_file
 
-__all__ = [
-    "COMPOSE_FILE_NAME",
-    "freeze_stack_files",
-    "is_edited_by_user",
-    "load_stack",
-    "read_generated_file_digests",
-    "write_plan",
-    "write_stack",
-]
-
 COMPOSE_FILE_NAME: Final = "compose.yaml"
 _PLAN_FILE_NAME: Final = "plan.json"
 _DIGESTS_KEY: Final = "files"  # in the plan: SHA-256 of each file as it was written, by its path
@@ -66,8 +56,6 @@ def write_stack(
     """Write a stack's files into its own directory, keeping those that the user has changed.
 
     Args:
-        directory: The directory of all stacks.
-        project: The stack's project.
         files: The files generated from the Swarm's current state.
         digests: The digests of the files as last generated; updated in place.
 
@@ -124,9 +112,6 @@ def write_plan(directory: Path, plan: MigrationPlan, digests: Mapping[str, str])
 
 def freeze_stack_files(file: Path) -> None:
     """Protect a stack's files from regeneration, as its Swarm services are about to go.
-
-    Args:
-        file: Its Compose file.
 
     Raises:
         DrayError: The disk refuses.

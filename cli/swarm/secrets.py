@@ -25,8 +25,6 @@ from dray.errors import DeadlineExceeded, FailedPrecondition
 from dray.machine.engine_client import EngineClient
 from dray.utils.polling import poll
 
-__all__ = ["extract_secrets"]
-
 _TASK_LIFETIME_S: Final = 120  # it then exits, in case this command cannot remove it
 _START_TIMEOUT_S: Final = 60.0
 _POLL_INTERVAL_S: Final = 0.2

@@ -14,8 +14,6 @@ from dray.errors import DeadlineExceeded
 from dray.machine.engine_client import EngineClient
 from dray.utils.polling import poll
 
-__all__ = ["SwarmServices"]
-
 _POLL_INTERVAL_S: Final = 0.1
 _FINISHED_TASK_STATES: Final = frozenset(
     {"complete", "shutdown", "failed", "rejected", "remove", "orphaned"}

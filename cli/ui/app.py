@@ -45,8 +45,6 @@ from dray.clock import Clock, SystemClock
 from dray.errors import DrayError
 from dray.views import ExecStart, TaskTarget
 
-__all__ = ["ClusterApp"]
-
 REFRESH_INTERVAL_S: Final = 0.5  # for cluster changes; keys redraw immediately
 REDRAW_DELAY_S: Final = 0.05
 EXPLANATION_TTL_S: Final = 5.0  # an explanation is cached this long
@@ -197,13 +195,9 @@ class ClusterApp(App[None]):
         """Create the app for a session.
 
         Args:
-            session: The UI state.
-            client: A client of its cluster.
             news: The task that keeps the session up to date; the app exits when it ends.
             access: The flags that direct a subcommand to the same cluster.
             begins: Called before the app takes over the terminal.
-            is_color: Whether to use colours.
-            clock: The wall clock.
         """
         super().__init__(ansi_color=True)
         self._session = session

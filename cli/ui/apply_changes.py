@@ -43,8 +43,6 @@ from dray.errors import FailedPrecondition
 from dray.model import Availability
 from dray.views import PlannedAction, Service, StorageRemoval
 
-__all__ = ["apply_change", "preview_change"]
-
 _DRY_RUN = Write(dry_run=True)
 
 
@@ -54,8 +52,6 @@ async def preview_change(
     """Dry-run a change, and return the confirmation prompt that describes its effect.
 
     Args:
-        change: The change.
-        client: A client of the cluster.
         services: The services as they are, by their keys.
 
     Raises:

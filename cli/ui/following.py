@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from dray.cli.ui.core.cluster import ClusterState
     from dray.client import Client
 
-__all__ = ["follow_cluster"]
-
 
 async def follow_cluster(
     cluster: ClusterState, client: Client, project: str = "", told: Callable[[], None] | None = None
@@ -22,8 +20,6 @@ async def follow_cluster(
     """Watch the cluster and apply every update.
 
     Args:
-        cluster: The state to update.
-        client: A client of the cluster.
         project: Only this project; empty for all.
         told: Called after each update.
 

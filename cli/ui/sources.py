@@ -47,14 +47,6 @@ if TYPE_CHECKING:
     from dray.cli.ui.core.cluster import ClusterState
     from dray.client import Client
 
-__all__ = [
-    "PROBLEMS_REFRESH_INTERVAL_S",
-    "PageDataSources",
-    "fetch_explanation",
-    "load_graphs",
-    "load_page",
-    "load_table",
-]
 
 EVENTS_MAX: Final = 2_000  # the newest
 PROBLEMS_REFRESH_INTERVAL_S: Final = 3.0
@@ -81,7 +73,6 @@ async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], 
     """Load a page's content, and keep updating it if it can change.
 
     Args:
-        page: The page.
         sources: Where it gets that from.
         changed: Called when the page has something new.
 
@@ -173,7 +164,6 @@ async def _reload_periodically(
         load: Loads it, and returns a notice about the content; empty for none.
         page: Keeps its content, with a notice, while the cluster is unreachable.
         changed: Called after each attempt.
-        interval_s: The interval.
     """
     while True:
         try:

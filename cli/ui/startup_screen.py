@@ -13,8 +13,6 @@ from dray.cli.ui.core.session import Session
 from dray.cli.ui.core.spans import to_ansi
 from dray.clock import SystemClock
 
-__all__ = ["StartupScreen"]
-
 ENTER_ALTERNATE_SCREEN: Final = "\x1b[?1049h\x1b[?25l"  # and hide the cursor
 LEAVE_ALTERNATE_SCREEN: Final = "\x1b[?25h\x1b[?1049l"
 CURSOR_HOME: Final = "\x1b[H"

@@ -26,8 +26,6 @@ from dray.errors import (
 from dray.utils.polling import poll
 from dray.views import GetUpgradeResponse, NodeUpgradeState, Upgrade, UpgradeBundle, UpgradePhase
 
-__all__ = ["fetch_upgrade", "follow_upgrade", "run_upgrade", "upload_bundle"]
-
 POLL_INTERVAL_S: Final = 0.5
 OUTAGE_TIMEOUT_S: Final = 300.0
 _CHUNK_BYTES: Final = 1024**2

@@ -33,8 +33,6 @@ from dray.model import NodeCondition
 from dray.utils.polling import poll
 from dray.views import NodeUpgrade, NodeUpgradeState
 
-__all__ = ["list_old_nodes", "upgrade_over_ssh"]
-
 HEALTH_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 1.0
 _CONNECTED: Final = (NodeCondition.READY, NodeCondition.ISOLATED)

@@ -15,15 +15,6 @@ from dray.views import JoinToken, Quota, Role, User
 if TYPE_CHECKING:
     from dray.contexts.saved_context import SavedContext
 
-__all__ = [
-    "ContextsView",
-    "TokensView",
-    "UsersView",
-    "WhoamiView",
-    "describe_permissions",
-    "token_to_json",
-]
-
 
 def describe_permissions(user: User) -> str:
     """Return what a user may do, as the end of "you may …"."""
@@ -174,7 +165,6 @@ class WhoamiView:
 
     Attributes:
         user: The cluster's record of the user.
-        cluster_id: The cluster's id.
         context: The current context; empty if none.
         cert_expires_unix_s: When the certificate expires.
     """

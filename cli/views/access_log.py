@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from dray.names import TaskId
     from dray.views import LogLine, RouteStatus
 
-__all__ = ["AccessLogFormatter", "find_matching_route"]
 
 _REDIRECT_STATUS: Final = 308  # the proxy's redirect to HTTPS
 

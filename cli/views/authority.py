@@ -11,7 +11,6 @@ from dray.cli.views.text import format_age, format_timestamp, pluralize
 if TYPE_CHECKING:
     from dray.views import ClusterAuthority, GetAuthorityResponse
 
-__all__ = ["AuthorityView"]
 
 _NAMES_LISTED_MAX = 20  # in a row of the table
 

@@ -19,16 +19,6 @@ if TYPE_CHECKING:
         TransferProgress,
     )
 
-__all__ = [
-    "BackupTargetsView",
-    "BackupsView",
-    "format_backup",
-    "format_progress",
-    "format_protection",
-    "format_saved",
-    "list_protection_warnings",
-    "protection_to_json",
-]
 
 SHORT_ID_LENGTH: Final = 8  # as restic shows
 

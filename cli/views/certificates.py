@@ -11,7 +11,6 @@ from dray.cluster.ingress import is_staging
 if TYPE_CHECKING:
     from dray.views import CertificateStatus
 
-__all__ = ["certificate_to_json", "describe_certificate", "is_held_back"]
 
 _DAY_S: Final = 86_400.0
 

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from dray.names import NodeId
     from dray.views import Node, Task
 
-__all__ = ["CostView", "compute_costs", "hourly_price"]
 
 PRICE_LABEL: Final = "price"
 HOURS_PER_MONTH: Final = 730
@@ -103,9 +102,6 @@ def compute_costs(
     """Compute each project's cost. Nodes without a price cost nothing.
 
     Args:
-        nodes: All nodes.
-        tasks: All tasks.
-        reservations: The reservations of each service's tasks.
         freed: The names of the nodes that are empty, or that rebalancing would empty.
     """
     nodes_by_id = {node.record.node_id: node for node in nodes}

@@ -10,8 +10,6 @@ from dray.cli.views.tables import Table
 from dray.cli.views.text import enum_name, format_age, format_timestamp
 from dray.views import DeployKey, OidcProvider, OidcRule
 
-__all__ = ["DeployKeysView", "describe_next_step", "key_to_json"]
-
 
 @dataclass(frozen=True, slots=True)
 class DeployKeysView:

@@ -10,8 +10,6 @@ from dray.cli.views.tables import Table
 from dray.cli.views.text import format_timestamp
 from dray.views import CertificateStatus, GetIngressResponse, RouteStatus, RouteTraffic
 
-__all__ = ["IngressView"]
-
 
 @dataclass(frozen=True, slots=True)
 class IngressView:

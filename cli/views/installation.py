@@ -12,7 +12,6 @@ from dray.cli.views.text import enum_name
 if TYPE_CHECKING:
     from dray.views import Node, SchedulerStatus
 
-__all__ = ["ComponentVersion", "CreatedClusterView", "VersionsView", "list_cluster_versions"]
 
 _CONNECTED_CONDITIONS: Final = ("ready", "isolated")  # the leader has a stream to the node
 

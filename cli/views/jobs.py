@@ -13,8 +13,6 @@ from dray.model import ONLY_BY_HAND
 if TYPE_CHECKING:
     from dray.views import Job, Run
 
-__all__ = ["JobsView", "job_lines", "job_to_json"]
-
 
 @dataclass(frozen=True, slots=True)
 class JobsView:

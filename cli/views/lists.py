@@ -28,14 +28,6 @@ from dray.model import Event, ServiceRecord
 if TYPE_CHECKING:
     from dray.views import GossipMember, Node, Orphan, Project, Rollout, SlotStateCount, Task
 
-__all__ = [
-    "EventsView",
-    "HistoryView",
-    "MembersView",
-    "NodesView",
-    "OrphansView",
-    "ProjectsView",
-]
 
 PORTS_SHOWN_MAX: Final = 50  # of a project
 
@@ -262,9 +254,7 @@ class HistoryView:
     """The stored revisions of a service, newest first.
 
     Attributes:
-        revisions: The revisions.
         now_s: The wall clock.
-        tasks: The service's tasks.
         rollout: Its last update; None if there never was one.
     """
 

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from dray.names import TaskId
     from dray.views import LogLine, LogStream
 
-__all__ = ["LogLineDecoder", "LogLineFormatter"]
 
 _LogSource: TypeAlias = "tuple[TaskId, int, LogStream | None]"
 _Utf8Decoder: Final = codecs.getincrementaldecoder("utf-8")

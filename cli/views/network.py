@@ -9,8 +9,6 @@ from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
 from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption, NodePaths
 
-__all__ = ["EncryptionView", "describe_paths", "describe_progress", "paths_to_json"]
-
 _PROGRESS_BY_PHASE: Final = {
     EncryptionPhase.STABLE: "none",
     EncryptionPhase.TESTING: "testing {} between all nodes",

@@ -9,14 +9,6 @@ from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_timestamp
 from dray.views import AlertTarget, ListAlertTargetsResponse, Problem, Silence
 
-__all__ = [
-    "AlertTargetsView",
-    "ProblemsView",
-    "describe_problem",
-    "format_scope",
-    "problem_to_json",
-]
-
 
 def describe_problem(problem: Problem, now_s: float) -> str:
     """Return a lasting problem as one line."""

@@ -11,8 +11,6 @@ from dray.cli.views.text import enum_name, format_timestamp
 if TYPE_CHECKING:
     from dray.views import RebalanceRun
 
-__all__ = ["RebalanceRunView"]
-
 
 @dataclass(frozen=True, slots=True)
 class RebalanceRunView:

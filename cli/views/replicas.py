@@ -11,8 +11,6 @@ from dray.units import format_duration
 if TYPE_CHECKING:
     from dray.views import PromoteReplicaResponse, Replica, ReplicatedVolume
 
-__all__ = ["format_loss", "format_replication", "replication_to_json"]
-
 
 def format_replication(volume: ReplicatedVolume, now_s: float) -> str:
     """Return the cell of `volume ls`: "host2 8s ago, failover"."""

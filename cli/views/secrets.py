@@ -19,7 +19,6 @@ class ListedSecret:
     """One entry of a project's `secrets:`.
 
     Attributes:
-        project: The project.
         key: Its key in the Compose file.
         name: Its full name in the cluster.
         is_external: It is a copy of another project's secret.

@@ -21,8 +21,6 @@ from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.images import abbreviate_digests
 from dray.views import StorageAnswer, StoredImage, StoredVolume
 
-__all__ = ["DiskUsageView", "ImagesView", "VolumesView", "prune_lines", "removal_line"]
-
 NODE_NAMES_SHOWN_MAX: Final = 3
 IMAGES_SHOWN_MAX: Final = 10  # of one node, before they are removed
 SHORT_ID_LENGTH: Final = 12  # characters, as Docker shows

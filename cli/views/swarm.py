@@ -10,7 +10,6 @@ from dray.cli.views.tables import Table
 if TYPE_CHECKING:
     from dray.cli.swarm.core.plan import MigrationPlan
 
-__all__ = ["SwarmMigratedView", "SwarmPlanView"]
 
 _MIGRATION_MODE_TEXTS: Final = {
     "beside": "starts here before it stops there",

@@ -12,8 +12,6 @@ from dray.cli.views.text import enum_name, format_age, format_timestamp
 if TYPE_CHECKING:
     from dray.views import Sync
 
-__all__ = ["SyncsView", "format_state"]
-
 
 def format_state(sync: Sync) -> str:
     """Return the state of a sync in words."""

@@ -13,14 +13,6 @@ from dray.views import PlannedAction, PlannedActionKind
 if TYPE_CHECKING:
     from dray.model import SlotKey, Taint
 
-__all__ = [
-    "TaintsView",
-    "describe_evictions",
-    "describe_update_risk",
-    "format_taint",
-    "taints_to_json",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class TaintsView:

@@ -21,14 +21,6 @@ from dray.images import abbreviate_digests
 if TYPE_CHECKING:
     from dray.views import Task
 
-__all__ = [
-    "TasksView",
-    "container_ids",
-    "format_state_with_health",
-    "task_restart_count",
-    "task_revision",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class TasksView:

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from dray.model import SlotKey
     from dray.views import Node, ObjectChange, Task
 
-__all__ = ["TopState"]
 
 K = TypeVar("K")
 V = TypeVar("V")

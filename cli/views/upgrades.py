@@ -10,14 +10,6 @@ from dray.cli.views.text import format_timestamp
 from dray.cluster.upgrade_rules import format_names
 from dray.views import GetUpgradeResponse, NodeUpgradeState, Upgrade, UpgradePhase
 
-__all__ = [
-    "UpgradeView",
-    "describe_progress",
-    "describe_upgrade",
-    "format_log_tail",
-    "upgrade_to_json",
-]
-
 
 def describe_progress(upgrade: Upgrade) -> str:
     """Return what a running upgrade does now; empty between two steps."""

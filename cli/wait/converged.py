@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["report_changes_and_wait", "wait_and_report_outcome"]
 
 _STATUS_BY_OUTCOME: Final = {
     WaitOutcome.ROLLED_BACK: ExitCode.ROLLED_BACK,
@@ -42,11 +41,8 @@ async def report_changes_and_wait(
     """Print the changes of a write, and wait for them unless `--detach` is given.
 
     Args:
-        client: The cluster.
-        context: Where to write.
         args: The flags of `dray.cli.command_line.arguments.add_wait_flags`.
         project: The project whose services are waited for.
-        view: The changes.
         is_promotion: The write promoted a canary update.
         is_scaling: The write only set replica counts.
     """

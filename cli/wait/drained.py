@@ -15,7 +15,6 @@ from dray.views.text import join_truncated
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = ["DrainProblems", "predict_drain_problems"]
 
 STORAGE_TIMEOUT_S: Final = 2.0  # a node is often drained because it does not respond
 _ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
@@ -39,7 +38,6 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
     Call this before the drain: once tasks are moving, they cannot be told from those that stay.
 
     Args:
-        client: A client of the cluster.
         node: The node's name or id.
     """
     from dray.client import Write

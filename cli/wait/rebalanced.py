@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from dray.names import RequestId
     from dray.views import RebalanceRun
 
-__all__ = ["wait_for_rebalancing"]
 
 POLL_INTERVAL_S: Final = 0.5
 
@@ -24,14 +23,7 @@ POLL_INTERVAL_S: Final = 0.5
 async def wait_for_rebalancing(
     client: Client, context: Context, run_id: RequestId, timeout_s: float
 ) -> ExitCode:
-    """Show a rebalancing run's progress until it ends, then its result.
-
-    Args:
-        client: The cluster.
-        context: Where to write.
-        run_id: The run.
-        timeout_s: The timeout.
-    """
+    """Show a rebalancing run's progress until it ends, then its result."""
     try:
         async with asyncio.timeout(timeout_s):
             with StatusLine(context.err) as line:

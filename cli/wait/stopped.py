@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import Node, Task
 
-__all__ = ["check_tasks_stopped", "list_tasks_to_stop"]
 
 NAMES_SHOWN_MAX: Final = 5  # tasks of one node
 

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from dray.cli.context import Context
     from dray.client import Client
 
-__all__ = ["wait_for_sync"]
 
 _POLL_INTERVAL_S: Final = 0.25
 # The states that end the wait, with their exit status and the next step.

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.views import Task
 
-__all__ = ["ContainerSync"]
 
 CHUNK_BYTES: Final = 65_536
 OUTPUT_TAIL_BYTES: Final = 300  # of a failed command's output

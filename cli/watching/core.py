@@ -8,15 +8,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-__all__ = ["WatchActions", "WatchRule", "parse_watch_rules", "plan_actions"]
-
 
 @dataclass(frozen=True, slots=True)
 class WatchRule:
     """One entry of `develop.watch`.
 
     Attributes:
-        service: Its service.
         path: The watched path, absolute.
         action: As in the file: "sync", "rebuild" …
         target: The destination in the container.
@@ -121,7 +118,6 @@ def plan_actions(
 
     Args:
         changes: Absolute paths, and whether each is there.
-        rules: All rules.
     """
     by_service: dict[str, WatchActions] = {}
     for path, exists in sorted(changes.items()):

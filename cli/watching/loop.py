@@ -19,7 +19,6 @@ from dray.errors import DrayError
 if TYPE_CHECKING:
     from dray.cli.context import Context
 
-__all__ = ["watch_files"]
 
 POLL_INTERVAL_MS: Final = 3_000  # to notice new containers
 DEBOUNCE_MS: Final = 300  # an editor, or a branch that is checked out, writes many files
@@ -40,9 +39,6 @@ def watch_files(
 
     Args:
         args: The command line of `dray up`, for what is deployed again.
-        context: Where to write.
-        project: Name of the project.
-        rules: What to watch, and what for.
         deploy: Does what `dray up` does.
 
     Raises:

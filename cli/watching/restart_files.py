@@ -22,8 +22,6 @@ from dray.model import Mount, MountKind, ProjectSpec, ServiceSpec
 if TYPE_CHECKING:
     from dray.cli.watching.core import WatchRule
 
-__all__ = ["with_sync_restart_files"]
-
 
 def with_sync_restart_files(
     project: ProjectSpec, rules: Sequence[WatchRule], directory: str
@@ -31,7 +29,6 @@ def with_sync_restart_files(
     """Return the project with these files among the configs and secrets of their services.
 
     Args:
-        project: The project.
         rules: All rules; those of other actions say nothing.
         directory: The project's directory on this host.
 

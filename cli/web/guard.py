@@ -16,8 +16,6 @@ from starlette.middleware.base import RequestResponseEndpoint
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 
-__all__ = ["Tokens", "guard_request"]
-
 # Any port, since an SSH tunnel may change it. Other names could be DNS rebinding.
 _LOOPBACK_HOST_PATTERN: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:\d{1,5})?")
 _SECURITY_HEADERS: Final = {

@@ -37,8 +37,6 @@ from dray.cli.web.rendering import draw_chart
 from dray.errors import DrayError, NotFound, Unavailable
 from dray.views import LogLine, LogQuery, Service
 
-__all__ = ["LOADER_BY_PANEL"]
-
 ROWS_MAX: Final = 200  # of one list; a filter finds the others
 LOG_LINES_MAX: Final = 500
 LOG_LINE_LENGTH_MAX: Final = 4_000  # characters

@@ -17,8 +17,6 @@ from dray.cli.ui.core.changes import (
 from dray.errors import InvalidRequest, NotFound
 from dray.model import Availability, ServiceKey
 
-__all__ = ["Selection", "parse_change", "parse_selection"]
-
 TEXT_LENGTH_MAX: Final = 1_000  # characters
 NUMBER_DIGITS_MAX: Final = 9
 
@@ -28,7 +26,6 @@ class Selection:
     """What a page shows; an empty or zero field selects all. The names are those in the URL.
 
     Attributes:
-        project: A project.
         service: A service of the project.
         slot: A slot of the service.
         revision: A revision of the service.

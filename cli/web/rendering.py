@@ -16,8 +16,6 @@ from dray.cli.ui.core.graphs import HISTORY_MINUTES
 from dray.cli.ui.core.spans import strip_control_characters
 from dray.cli.views.text import format_age, format_timestamp, pluralize
 
-__all__ = ["draw_chart", "render"]
-
 CHART_WIDTH: Final = 400  # SVG units; the page scales it
 CHART_HEIGHT: Final = 170
 

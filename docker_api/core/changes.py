@@ -33,19 +33,6 @@ from dray.model import (
     string_map,
 )
 
-__all__ = [
-    "NodeChange",
-    "ProjectKey",
-    "check_subnets",
-    "describe_unused_subnets",
-    "parse_config",
-    "parse_network",
-    "parse_node_update",
-    "parse_project_key",
-    "parse_registry_auth_header",
-    "parse_secret",
-]
-
 _TOKEN_FIELDS: Final = ("identitytoken", "registrytoken")
 
 
@@ -166,7 +153,6 @@ def parse_node_update(node: NodeRecord, role: str, asked: Json) -> NodeChange:
     """Compute a node update from a requested `NodeSpec`.
 
     Args:
-        node: The node.
         role: "manager" or "worker".
         asked: The API's `NodeSpec`.
 

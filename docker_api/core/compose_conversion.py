@@ -21,8 +21,6 @@ from dray.docker_api.core.values import (
 )
 from dray.errors import InvalidRequest, NotFound
 
-__all__ = ["ComposeFileBuilder", "ResourceNamesBySection", "get_job_concurrency_and_completions"]
-
 _NANOS_PER_CPU: Final = 1_000_000_000
 _QUOTED_INPUT_LENGTH_MAX: Final = 100
 _RECURSIVE_MODE_BY_BIND_OPTION: Final = {
@@ -55,7 +53,6 @@ class ComposeFileBuilder:
         """Return the file.
 
         Args:
-            service: Name of the service in it.
             spec: The API's `ServiceSpec`.
 
         Raises:

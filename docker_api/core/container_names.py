@@ -18,8 +18,6 @@ from dray.errors import InvalidRequest
 from dray.node.runtime.docker.core.storage import KEEPER_LABEL
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
-__all__ = ["add_dray_name_filters", "drop_keepers", "may_list_keepers"]
-
 _CONTAINER_LIST_PATH: Final = re.compile(r"(?:/v[0-9.]+)?/containers/json")
 _SIMPLE_NAME_FILTER: Final = re.compile(r"(?P<start>\^?/?)(?P<name>(?:[A-Za-z0-9_.-]|\\\.){1,255})")
 _NAME_SEPARATOR: Final = re.compile(r"\\\.|[_.]")

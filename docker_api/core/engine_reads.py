@@ -9,8 +9,6 @@ import re
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
-__all__ = ["READABLE_PATHS", "is_engine_read"]
-
 READABLE_PATHS: Final = (
     "/_ping",
     "/version",

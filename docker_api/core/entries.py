@@ -11,8 +11,6 @@ from typing import Any, Final, TypeAlias
 from dray.docker_api.core.values import Json, parse_json
 from dray.errors import InvalidRequest, NotFound
 
-__all__ = ["Entry", "Filters", "filter_entries", "find_entry", "parse_filters"]
-
 Filters: TypeAlias = Mapping[str, frozenset[str]]
 """The values of each filter; an object matches one if it matches any of its values."""
 
@@ -24,9 +22,6 @@ class Entry:
     """One object of the API.
 
     Attributes:
-        id: Its id.
-        name: Its name.
-        json: The object.
         filter_values: What else it can be found by, by the name of the filter: a text, or labels.
     """
 
@@ -169,8 +164,6 @@ def filter_entries(kind: str, entries: Iterable[Entry], filters: Filters) -> lis
 
     Args:
         kind: What they are: "node", "service" …
-        entries: All of them.
-        filters: What is wanted.
 
     Raises:
         InvalidRequest: There is no such filter for them, or it has an invalid value.

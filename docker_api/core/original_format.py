@@ -23,8 +23,6 @@ from dray.docker_api.core.values import (
     parse_json,
 )
 
-__all__ = ["ORIGINAL_FORMAT_LABEL", "record_original_format", "restore_original_format"]
-
 ORIGINAL_FORMAT_LABEL: Final = "docker-api.dray.spelling"
 _DEFAULT_UPDATE_CONFIG: Final = {
     "Parallelism": 1,

@@ -12,8 +12,6 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from dray.errors import InvalidRequest
 
-__all__ = ["ClusterEndpoint", "Route", "route_request"]
-
 
 class ClusterEndpoint(enum.Enum):
     """An endpoint that the cluster serves, alone or together with the engine."""

@@ -28,14 +28,6 @@ from dray.model import (
     string_map,
 )
 
-__all__ = [
-    "ServiceRequest",
-    "apply_service_changes",
-    "flag_file_templates",
-    "parse_service_request",
-    "restart_unhealthy_at_once",
-]
-
 _GENERATED_FILE_PATH: Final = "/request.yaml"
 _REPORTED_PROBLEMS_MAX: Final = 5
 # The platform of non-images, such as attestations.
@@ -82,10 +74,7 @@ def parse_service_request(
     """Return a new service.
 
     Args:
-        service: Its name in the project.
         spec: The API's `ServiceSpec`.
-        names: What its project has.
-        known: What the cluster has.
 
     Raises:
         DrayError: It is malformed, or asks for what there is not or cannot be done.

@@ -16,14 +16,6 @@ from dray.model import TERMINAL_ATTEMPT_STATES, AttemptReport, AttemptState, Slo
 from dray.names import TaskId
 from dray.views import JobResult, LogLine, SlotState, Task
 
-__all__ = [
-    "describe_log_source",
-    "get_api_task_id",
-    "has_written_line",
-    "is_awaiting_restart",
-    "split_into_swarm_tasks",
-]
-
 
 def get_api_task_id(task: Task) -> str:
     """Return a task's id; a slot that waits for one has an id of its own."""
@@ -106,7 +98,6 @@ def describe_log_source(line: LogLine, slot: SlotKey, tasks: Iterable[Task]) -> 
     Nodes keep logs that outlive the leader's history, such as those of a job's earlier runs.
 
     Args:
-        line: The line.
         slot: Its slot, in the service whose logs were requested.
         tasks: That service's Swarm tasks.
     """

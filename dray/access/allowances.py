@@ -11,16 +11,6 @@ from dray.errors import InvalidRequest
 from dray.images import is_reference, is_sent, repository_of
 from dray.views import Role, User
 
-__all__ = [
-    "FLAG_ITEMS",
-    "VALUE_ITEMS",
-    "check_allowances",
-    "is_allowed",
-    "may_use_node_image",
-    "normalize_capability",
-    "normalize_item",
-]
-
 ALLOWANCES_MAX: Final = 100
 _ITEM_LENGTH_MAX: Final = 300
 

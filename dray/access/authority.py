@@ -204,8 +204,6 @@ class CertificateAuthority:
         Args:
             request: PKCS #10, in DER; only its key is used.
             identity: The key's owner. A scheduler's certificate also allows server authentication.
-            now_unix_s: Wall clock.
-            valid_s: Validity period.
             hosts: Additional host names and IP addresses (SANs) of a server certificate.
 
         Raises:

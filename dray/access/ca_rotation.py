@@ -31,14 +31,6 @@ from dray.access.authority import CertificateAuthority, read_ca_ids
 from dray.errors import InvalidRequest
 from dray.utils.atomic_files import write_file
 
-__all__ = [
-    "CaBundle",
-    "EtcdStartRecord",
-    "build_cross_signed_chain",
-    "cross_sign_successors",
-    "get_trusted_ca_ids",
-]
-
 _CROSS_SIGNED_CHAIN_LENGTH_MAX: Final = 8  # CA rotations that a server may have missed
 
 
@@ -47,7 +39,6 @@ class CaBundle:
     """The signing CA, plus the certificates needed while older CAs are still trusted.
 
     Attributes:
-        signing_ca: The signing CA.
         other_certificates: Certificates (PEM) of the older CAs, then the cross-signed certificates.
     """
 
@@ -89,7 +80,6 @@ def cross_sign_successors(authorities: Sequence[CertificateAuthority], now_unix_
 
     Args:
         authorities: The newest first.
-        now_unix_s: Wall clock.
     """
     return b"".join(
         older.cross_sign(newer.key.public_key(), now_unix_s)
@@ -104,7 +94,6 @@ def build_cross_signed_chain(authority: CertificateAuthority, certificates: byte
     restarted may trust only those.
 
     Args:
-        authority: The signing CA.
         certificates: A PEM bundle; if a CA is cross-signed several times, the first is used.
 
     Raises:
@@ -143,7 +132,6 @@ class EtcdStartRecord:
     """A record of the local etcd process and the CAs that it loaded at startup.
 
     Attributes:
-        pid: Its process.
         trusted: Ids of the CAs that it trusts.
     """
 

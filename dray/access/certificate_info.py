@@ -15,17 +15,6 @@ from dray.errors import InvalidRequest
 if TYPE_CHECKING:  # lazy: most commands read no certificate
     from cryptography import x509
 
-__all__ = [
-    "NOT_BEFORE_BACKDATE_S",
-    "SERVER_RENEWAL_INTERVAL_S",
-    "Validity",
-    "common_name",
-    "read_ca_ids",
-    "read_issuer_id",
-    "read_validity",
-    "should_use_previous_certificate",
-    "valid_until_unix_s",
-]
 
 NOT_BEFORE_BACKDATE_S: Final = 86_400.0
 """How far certificates are backdated, for hosts whose clocks are behind."""
@@ -142,7 +131,6 @@ def should_use_previous_certificate(
         previous: The certificate that was replaced, PEM.
         current: The one in use, PEM.
         authorities: The trusted CAs, PEM.
-        now_unix_s: Wall clock.
     """
     from cryptography import x509
 

@@ -12,8 +12,6 @@ from docker.credentials.store import Store
 from dray.errors import FailedPrecondition
 from dray.utils.programs import run_program
 
-__all__ = ["CredentialHelper"]
-
 HELPER_TIMEOUT_S: Final = 30.0
 MAX_ERROR_LENGTH: Final = 300  # characters of a helper's error output
 

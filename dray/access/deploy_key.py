@@ -16,8 +16,6 @@ from dray.access.token import Token, compute_token_id
 from dray.addresses import HostPort, parse_host_ports
 from dray.errors import InvalidRequest
 
-__all__ = ["DeployCredential"]
-
 _SECRET_PREFIX: Final = "DRAY-KEY-1-"  # noqa: S105  (only its prefix)
 _OIDC_PREFIX: Final = "DRAY-OIDC-1-"
 _CHECKSUM_BYTES: Final = 4

@@ -6,8 +6,6 @@ from dray.errors import FailedPrecondition
 from dray.tls import Tls, TlsFiles
 from dray.utils.atomic_files import link_file, write_file
 
-__all__ = ["write_certificate"]
-
 
 def write_certificate(files: TlsFiles, tls: Tls) -> None:
     """Replace a certificate, its key and the CA bundle.

@@ -11,18 +11,6 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote, unquote
 
-__all__ = [
-    "CA_ORGANIZATION_NAME",
-    "LOGIN_HINT",
-    "RECOVER_ADMIN_HINT",
-    "REMOVED_NODE_ERROR_KEY",
-    "SCHEDULER_TLS_SERVER_NAME",
-    "Identity",
-    "IdentityKind",
-    "format_audience",
-    "parse_user_name",
-]
-
 SCHEDULER_TLS_SERVER_NAME: Final = "scheduler.dray.internal"
 """Host name in every scheduler certificate; clients verify it whatever address they dial."""
 

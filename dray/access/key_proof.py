@@ -14,8 +14,6 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from dray.access.authority import PrivateKey, PublicKey
 
-__all__ = ["compute_key_digest", "load_private_key", "sign_request", "verify_request"]
-
 _SIGNED_PREFIX: Final = b"dray rejoin\0"  # so that the signature is valid for nothing else
 _CERTIFICATE_BYTES_MAX: Final = 16_384
 

@@ -18,8 +18,6 @@ from typing import Any, Final, TypeAlias
 from dray.errors import FailedPrecondition
 from dray.images import DOCKER_HUB
 
-__all__ = ["read_registry_credentials"]
-
 CONFIG_BYTES_MAX: Final = 1_048_576
 AUTH_CONFIG_VARIABLE: Final = "DOCKER_AUTH_CONFIG"
 

@@ -49,7 +49,6 @@ class SecretSources:
         key_types: The types of SOPS keys that are tried; None: all.
         key_hint: What to do if no key fits.
         allows_commands: Whether the commands of secrets are run.
-        timeout_s: Timeout of one program.
     """
 
     environment: Mapping[str, str] = field(repr=False)
@@ -98,7 +97,6 @@ class SecretSources:
         Args:
             content: The encrypted file.
             path: Its name; it is not opened.
-            as_json: Convert it to JSON.
 
         Raises:
             FailedPrecondition: sops or the key is missing, or the file is damaged.

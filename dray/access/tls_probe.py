@@ -19,8 +19,6 @@ from dray.clock import SystemClock
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.tls import Tls
 
-__all__ = ["HandshakeStalled", "ProbeResult", "probe_scheduler"]
-
 _PROBE_TIMEOUT_S: Final = 5.0  # for connecting, and for each response
 _VALIDITY_ERROR_CODES: Final = frozenset({9, 10})  # OpenSSL: certificate not yet valid, expired
 # What every HTTP/2 connection begins with: the preface and empty settings.
@@ -46,7 +44,6 @@ def probe_scheduler(address: HostPort, tls: Tls) -> ProbeResult:
     """Open a TLS connection as a dray client would, and classify the server. Blocks.
 
     Args:
-        address: The scheduler's address.
         tls: The client certificate, trusted CAs and server name.
 
     Raises:

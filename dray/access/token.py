@@ -30,8 +30,6 @@ from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKi
 from dray.errors import InvalidRequest
 from dray.tls import Tls
 
-__all__ = ["Token", "compute_token_id"]
-
 _TEXT_PREFIX: Final = "DRAY-1-"
 _PUBLIC_KEY_BYTES: Final = 33
 _SECRET_BYTES: Final = 16

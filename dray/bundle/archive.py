@@ -31,7 +31,6 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-__all__ = ["read_manifest", "unpack_bundle", "verify_bundle"]
 
 CHUNK_BYTES: Final = 1024**2
 HEADER_BYTES_MAX: Final = 1024**2  # between two files; `tarfile` keeps a header in memory

@@ -10,19 +10,6 @@ from typing import Any, Final
 
 from dray.errors import FailedPrecondition, InvalidRequest
 
-__all__ = [
-    "ARCHITECTURES_BY_MACHINE",
-    "MANIFEST_BYTES_MAX",
-    "MANIFEST_NAME",
-    "BundleFile",
-    "Manifest",
-    "archive_name",
-    "check_platform",
-    "is_release_version",
-    "parse_manifest",
-    "render_manifest",
-]
-
 FORMAT: Final = 1
 MANIFEST_NAME: Final = "bundle.json"
 MANIFEST_BYTES_MAX: Final = 16 * 1024**2  # a bundle's has 1.3 MB
@@ -42,7 +29,6 @@ class BundleFile:
 
     Attributes:
         sha256: Its digest, in hexadecimal.
-        size_bytes: Its size.
         is_executable: Whether its mode is 755 instead of 644.
     """
 
@@ -134,7 +120,6 @@ def check_platform(manifest: Manifest, machine: str, glibc: str, host: str = "th
     """Refuse a host that cannot run a bundle.
 
     Args:
-        manifest: The bundle's manifest.
         machine: The output of `uname -m` on the host.
         glibc: Its version of glibc, such as "2.36"; empty if it has another C library.
         host: Its name in messages.

@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-__all__ = ["find_bundled_program", "find_running_bundle", "list_bundled_etcd"]
-
 
 def find_running_bundle() -> Path | None:
     """Return this process's versioned directory; None in an installation by pip or a checkout."""

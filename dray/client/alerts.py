@@ -9,8 +9,6 @@ from dray.api.v1 import cluster_pb2
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import to_proto
 
-__all__ = ["AlertCalls"]
-
 _APPRISE_LOAD_S: Final = 40.0  # extra timeout of the calls for which the scheduler loads Apprise
 _DEFAULT_TARGET: Final = views.AlertTarget()
 

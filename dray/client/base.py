@@ -17,8 +17,6 @@ from dray.errors import FailedPrecondition
 from dray.names import ClusterId, RandomIds, TaskId, id_bytes
 from dray.tls import Tls
 
-__all__ = ["ClientCore"]
-
 
 class ClientCore:
     """Base class of the client: connections and headers, without the API calls.

@@ -25,8 +25,6 @@ from dray.errors import DeadlineExceeded, DrayError, ErrorCode, InternalError, U
 from dray.retry import Backoff, retry
 from dray.tls import Tls, client_channel
 
-__all__ = ["DEFAULT_LIMITS", "Channels", "ClientLimits", "to_dray_error"]
-
 _V = TypeVar("_V")
 ReplyT = TypeVar("ReplyT", bound=Message)
 

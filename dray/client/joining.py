@@ -28,7 +28,6 @@ from dray.utils.polling import poll
 if TYPE_CHECKING:
     from dray.views import JoinResponse
 
-__all__ = ["JoinResult", "choose_scheduler", "join_with_token", "wait_for_scheduler"]
 
 CLOCK_SKEW_MAX_S: Final = 300.0  # more skew makes logs misleading; certificates tolerate a day
 _RETRY_INTERVAL_S: Final = 1.0
@@ -87,9 +86,7 @@ async def join_with_token(
 
     Args:
         address: The address of any scheduler.
-        text: The token.
         node_id: This host's node id; empty when a user logs in.
-        node_name: The node's name.
         cluster_id: The cluster that this host already belongs to, so that no other admits it; empty
             if none.
         key: The key to certify; None: a new one. A node must retry a failed join with the same key.

@@ -16,7 +16,6 @@ from dray.errors import ResourceExhausted
 if TYPE_CHECKING:
     from dray.model import ProjectSpec, ServiceSpec
 
-__all__ = ["ChunkedProjectCalls", "split_into_apply_requests"]
 
 _REQUEST_OVERHEAD_BYTES: Final = 65_536  # reserved for the request's other fields
 _ASSUMED_THROUGHPUT_BYTES_PER_S: Final = (

@@ -23,8 +23,6 @@ from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.retry import Backoff
 
-__all__ = ["ExecSession", "StreamCalls"]
-
 _V = TypeVar("_V")
 _RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
 _FAILURES_MAX: Final = 30  # consecutive failures of a watch, about 50 s

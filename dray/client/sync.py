@@ -26,8 +26,6 @@ from dray.client.streams import ExecSession
 from dray.errors import DrayError
 from dray.tls import Tls
 
-__all__ = ["SyncClient", "SyncExecSession"]
-
 _V = TypeVar("_V")
 
 

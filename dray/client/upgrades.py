@@ -12,8 +12,6 @@ from dray.client.streams import StreamCalls
 from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import from_proto, to_proto
 
-__all__ = ["UpgradeCalls"]
-
 DOWNLOAD_TIMEOUT_S: Final = 3_000.0  # including the wait for other nodes' downloads
 
 

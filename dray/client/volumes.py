@@ -19,8 +19,6 @@ from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import to_proto
 from dray.errors import DrayError, ErrorCode
 
-__all__ = ["VolumeCalls"]
-
 _V = TypeVar("_V")
 _RESUME_ATTEMPTS_MAX: Final = 30  # a second apart; an election takes about ten
 

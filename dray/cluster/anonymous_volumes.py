@@ -9,8 +9,6 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["TASK_ID_PREFIX_LENGTH", "AnonymousVolumeKey", "parse_anonymous_key"]
-
 TASK_ID_PREFIX_LENGTH: Final = 6  # characters; enough to tell the volumes of one slot apart
 _KEY_PATTERN: Final = re.compile(r"([^@]+)\.([0-9]+)\.([^.@]+)@(/.*)", re.DOTALL)
 
@@ -23,7 +21,6 @@ class AnonymousVolumeKey:
         service: Name of the service.
         slot: Number of the slot.
         task_id_prefix: Start of the id of the first task that used the volume.
-        container_path: Path in the container.
     """
 
     service: str

@@ -13,13 +13,6 @@ from typing import Final
 
 from dray.model import ClusterRecord
 
-__all__ = [
-    "continue_instance",
-    "format_instance_id",
-    "list_instance_ids",
-    "read_instance_id",
-]
-
 INSTANCES_MAX: Final = 256  # the backups of older ones are selected by id
 
 

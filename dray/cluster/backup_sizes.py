@@ -13,8 +13,6 @@ from dray.cluster.backup_instances import read_instance_id
 from dray.cluster.backup_jobs import StoredSnapshot
 from dray.cluster.backup_tags import parse_number, parse_tags
 
-__all__ = ["describe_shrinkage", "is_suspect", "select_references"]
-
 SHRINK_FACTOR_MAX: Final = 3  # a database's log alone may halve a small volume
 COMPARED_BYTES_MIN: Final = 4_096  # a smaller volume is suspect only when it becomes empty
 REFERENCES_MAX: Final = 3  # more than one, since a backup may have caught a deletion halfway

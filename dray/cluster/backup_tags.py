@@ -7,15 +7,6 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 from urllib.parse import quote, unquote
 
-__all__ = [
-    "DRAY_TAG",
-    "SnapshotKind",
-    "format_size_tag",
-    "format_tags",
-    "parse_number",
-    "parse_tags",
-]
-
 DRAY_TAG: Final = "dray"
 _DIGITS_MAX: Final = 18
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["RENEWAL_HOSTS_MAX", "is_acme_issuer"]
-
 RENEWAL_HOSTS_MAX: Final = 50
 """Host names in one `RenewIngressCertificates` call, which is one transaction."""
 

@@ -11,15 +11,6 @@ from typing import Final
 
 from dray.model import AttemptReport, AttemptState
 
-__all__ = [
-    "CRASH_LOOP_MIN_RUNS",
-    "describe_interruption",
-    "is_looping",
-    "required_stable_uptime_s",
-    "restart_count",
-    "update_short_runs",
-]
-
 CRASH_LOOP_MIN_RUNS: Final = 3
 SHORT_RUN_MAX_S: Final = 600.0  # Kubernetes resets its backoff after the same time
 # Workers exit with 0 on purpose after some minutes of work, to free their memory.

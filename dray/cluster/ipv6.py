@@ -10,8 +10,6 @@ import functools
 import hashlib
 import ipaddress
 
-__all__ = ["derive_range6", "map_to_ipv6"]
-
 
 def derive_range6(cluster_id: str) -> str:
     """Return a cluster's range: a /96 of unique local addresses (RFC 4193)."""

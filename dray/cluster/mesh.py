@@ -10,8 +10,6 @@ import hashlib
 import ipaddress
 from typing import Final
 
-__all__ = ["MESH_RANGE", "PUBLIC_ADDRESS_LABEL", "derive_mesh_address", "is_mesh_address"]
-
 MESH_RANGE: Final = ipaddress.IPv4Network("248.0.0.0/6")
 PUBLIC_ADDRESS_LABEL: Final = "public-address"
 """Label of a manager: where nodes outside its own network reach it, comma-separated."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-__all__ = ["METRICS_BYTES_MAX", "MetricSpec", "MetricsDocument", "Sample"]
-
 METRICS_BYTES_MAX: Final = 32 * 2**20  # of one compressed response; 500 containers take 150 kB
 
 

@@ -7,13 +7,6 @@ from dataclasses import replace
 
 from dray.model import RevisionOutcome, ServiceRecord, ServiceSpec, VolumeLoss
 
-__all__ = [
-    "build_rollback_spec",
-    "choose_rollback_revision",
-    "last_working_revision",
-    "may_have_served_traffic",
-]
-
 
 def build_rollback_spec(older: ServiceSpec, newest: ServiceSpec) -> ServiceSpec:
     """Return an older specification as a revert deploys it.

@@ -35,7 +35,6 @@ def choose_batch(candidates: Sequence[_MemberT], worker_count: int) -> list[_Mem
 
     Args:
         candidates: The nodes that still need the release.
-        worker_count: The number of all workers.
     """
     ordered = sorted(candidates, key=lambda node: (not node.is_manager, node.is_leader, node.name))
     is_manager_left = bool(ordered) and ordered[0].is_manager

@@ -48,8 +48,6 @@ from dray.model import (
 from dray.model.container import SIMPLE_KEYS
 from dray.units import format_bytes, format_cpus, format_duration
 
-__all__ = ["HIDDEN_VALUE_PLACEHOLDER", "export_project", "hide_sensitive_values"]
-
 _Config: TypeAlias = dict[str, Any]
 
 HIDDEN_VALUE_PLACEHOLDER: Final = "${HIDDEN:?print it with --show-values}"

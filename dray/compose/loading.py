@@ -18,8 +18,6 @@ from dray.compose.types import (
     SecretResolver,
 )
 
-__all__ = ["collect_deploy_errors", "collect_load_errors", "convert_to_project", "load"]
-
 _NO_POSITION: Final = Position("", 0, 0)
 
 

@@ -46,8 +46,6 @@ from dray.compose.types import (
 )
 from dray.errors import DrayError
 
-__all__ = ["FILES_MAX", "LoadSession", "MalformedEnvFallback"]
-
 # What "~" means without a HOME variable: Debian's home of users that have none. Never a directory
 # named "~" in the project.
 FALLBACK_HOME: Final = "/nonexistent"

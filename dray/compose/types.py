@@ -9,22 +9,6 @@ from typing import Final, Protocol, TypeAlias
 
 from dray.model import ProjectSpec, StringMap
 
-__all__ = [
-    "COMPOSE_BYTES_MAX",
-    "CONFIG_OR_SECRET_BYTES_MAX",
-    "PROBLEMS_MAX",
-    "SERVICE_COMPLETED_CONDITION",
-    "Build",
-    "FileSystem",
-    "LoadRequest",
-    "Loaded",
-    "Position",
-    "Problem",
-    "Rejected",
-    "SecretResolver",
-    "SecretScope",
-]
-
 SERVICE_COMPLETED_CONDITION: Final = "service_completed_successfully"
 """The condition of `depends_on` that makes the other service a job."""
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from dray.names import TaskId
     from dray.tls import Tls
 
-__all__ = ["open_connection"]
-
 
 @contextlib.asynccontextmanager
 async def open_connection(
@@ -34,9 +32,7 @@ async def open_connection(
     """Yield a client of the configured cluster, and close it afterwards.
 
     Args:
-        settings: The cluster and the credentials.
         for_task: The local task on whose behalf the node's certificate is presented.
-        client_type: The class of the client.
     """
     if settings.problem is not None:
         raise settings.problem

@@ -26,8 +26,6 @@ from dray.retry import Backoff, retry
 from dray.tls import Tls
 from dray.utils.json_download import download_json
 
-__all__ = ["KeyLogin", "KeySession"]
-
 _REUSE_S: Final = 60.0  # later connections log in again, and so follow a CA rotation
 
 _REQUEST_TIMEOUT_S: Final = 10.0

@@ -21,13 +21,6 @@ from dray.contexts.store import ContextStore
 if TYPE_CHECKING:
     from dray.client import Client
 
-__all__ = [
-    "claim_attempt",
-    "is_outside_validity_period",
-    "is_renewal_due",
-    "renew_context_certificate",
-    "start_background_renewal",
-]
 
 # Certificates last 90 days. Renewing daily distributes a rotated CA to every user.
 RENEW_BEFORE_EXPIRY_S: Final = 89 * 86_400.0
@@ -92,8 +85,6 @@ async def renew_context_certificate(
 
     Args:
         client: A client that authenticates with the context's certificate.
-        saved: The context.
-        contexts: The store that holds it.
 
     Raises:
         DrayError: The cluster refuses or does not respond.

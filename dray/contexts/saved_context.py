@@ -7,8 +7,6 @@ from pathlib import Path
 
 from dray.addresses import HostPort
 
-__all__ = ["SavedContext"]
-
 
 @dataclass(frozen=True, slots=True)
 class SavedContext:
@@ -17,7 +15,6 @@ class SavedContext:
     Attributes:
         name: The context's local name.
         hosts: Scheduler addresses, tried in order.
-        cluster_id: The cluster's id.
         user: The user's name in the cluster.
         role: The user's role, as of the last login or renewal.
         projects: The projects that a deployer may change.

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from dray.contexts.key_login import KeyLogin
     from dray.tls import TlsFiles
 
-__all__ = ["DEFAULT_HOSTS", "ConnectionSettings", "read_process_environment"]
 
 DEFAULT_HOSTS: Final = (HostPort("127.0.0.1", API_PORT),)
 CONFIG_BYTES_MAX: Final = 1_048_576
@@ -175,13 +174,7 @@ def _select_saved_context(
     from_environment: Mapping[str, tuple[Any, str]],
     contexts: ContextStore,
 ) -> tuple[SavedContext | None, UsageError | None]:
-    """Return the context that applies, or the error from reading it; neither if none applies.
-
-    Args:
-        from_flags: The values of the flags.
-        from_environment: The values of the environment variables.
-        contexts: The user's saved contexts.
-    """
+    """Return the context that applies, or the error from reading it; neither if none applies."""
     name = from_flags.get("context")
     if name is None and any(name in from_environment for name in _TLS_SETTING_NAMES):
         return None, None

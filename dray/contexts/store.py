@@ -21,8 +21,6 @@ from dray.contexts.saved_context import SavedContext
 from dray.errors import DrayError, FailedPrecondition, UsageError
 from dray.utils.atomic_files import write_file
 
-__all__ = ["ContextStore", "config_directory", "validate_context_name"]
-
 _FILE_BYTES_MAX: Final = 65_536
 _CONTEXT_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9:][A-Za-z0-9._:@-]{0,127}", re.ASCII)
 _CONTEXT_FILE: Final = "context.toml"

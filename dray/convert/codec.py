@@ -43,19 +43,6 @@ from dray.errors import InvalidRequest
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId
 
-__all__ = [
-    "CONVERTED",
-    "VIEW_DESCRIPTORS",
-    "OneofConverter",
-    "from_bytes",
-    "from_proto",
-    "parse",
-    "refuse_unknown_fields",
-    "register",
-    "to_bytes",
-    "to_proto",
-]
-
 ModelT = TypeVar("ModelT")
 MessageT = TypeVar("MessageT", bound=Message)
 

@@ -14,13 +14,6 @@ from dray import errors
 from dray.api.v1 import types_pb2
 from dray.errors import DrayError, ErrorCode
 
-__all__ = [
-    "ERROR_DETAIL_BYTES_MAX",
-    "ERROR_DETAIL_KEY",
-    "error_from_proto",
-    "error_to_proto",
-]
-
 ERROR_DETAIL_KEY: Final = "dray-error-bin"  # gRPC sends keys that end in -bin as bytes
 ERROR_DETAIL_BYTES_MAX: Final = 4_096  # gRPC refuses more than 8 KiB of metadata in all
 _MESSAGE_BYTES_MAX: Final = 2_000

@@ -20,23 +20,6 @@ from google.protobuf.descriptor import FieldDescriptor
 from dray.errors import InvalidRequest
 from dray.names import ID_BYTES, id_bytes, id_text
 
-__all__ = [
-    "BOOL",
-    "BYTES",
-    "FLOAT",
-    "ID",
-    "LIST_ITEMS_MAX",
-    "OPTIONAL_STRING_LIST",
-    "ORDERED_STRING_PAIRS",
-    "STRING",
-    "STRING_MAP",
-    "ConversionError",
-    "FieldConverter",
-    "make_enum_converter",
-    "make_int_converter",
-    "make_list_converter",
-]
-
 LIST_ITEMS_MAX: Final = 10_000  # items of one list: above every documented limit of the contract
 ID_CACHE_SIZE: Final = 1_024  # cached id conversions: task and node ids repeat within a message
 

@@ -9,19 +9,6 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 
-__all__ = [
-    "CHUNK_BYTES_MAX",
-    "CONTENT_BYTES_MAX",
-    "MESSAGE_BYTES_MAX",
-    "PAGE_ITEMS_MAX",
-    "PROJECT_BYTES_MAX",
-    "PROJECT_CHUNK_BYTES",
-    "SERVICE_SPEC_BYTES_MAX",
-    "SOURCE_BYTES_MAX",
-    "WIRE_MINOR",
-    "service_too_large_error",
-]
-
 WIRE_MINOR: Final = 14  # raised with every addition that a peer must detect before using it
 MESSAGE_BYTES_MAX: Final = 4_194_304  # gRPC's own default of what a receiver takes
 PAGE_ITEMS_MAX: Final = 1_000  # items of one page: about 1 MiB of tasks, well below a message
@@ -41,8 +28,6 @@ def service_too_large_error(
     """Return the error for a service larger than `SERVICE_SPEC_BYTES_MAX`.
 
     Args:
-        service: Its name.
-        size_bytes: Its size.
         environment_bytes: How much of that is its environment.
     """
     hint = "make it smaller, or move parts of it into the image"

@@ -11,8 +11,6 @@ from prometheus_client.registry import Collector
 
 from dray.cluster.metrics import MetricSpec, Sample
 
-__all__ = ["build_families", "render_compressed"]
-
 
 def build_families(metrics: Iterable[MetricSpec], samples: Iterable[Sample]) -> Iterator[Metric]:
     """Yield each metric with its samples. Of two with the same labels, the last one counts."""

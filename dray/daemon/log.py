@@ -24,18 +24,6 @@ if TYPE_CHECKING:
 
     from structlog.typing import Processor
 
-__all__ = [
-    "FIELDS",
-    "LogFormat",
-    "LogLevel",
-    "Logger",
-    "SummaryLogLine",
-    "bind_log_fields",
-    "configure_logging",
-    "get_logger",
-    "log_summary_line",
-    "redact",
-]
 
 FIELDS: Final[Mapping[str, str]] = {
     "account": "name of a user that a call changes",
@@ -165,8 +153,6 @@ def configure_logging(
     """Set up logging of this process; also that of libraries, from WARNING on.
 
     Args:
-        level: The least level written.
-        log_format: How lines look.
         stream: Where they go; standard output by default.
     """
     _import_structlog_without_rich()

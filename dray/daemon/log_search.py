@@ -6,8 +6,6 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 
-__all__ = ["PATTERN_CHARS_MAX", "LinePattern"]
-
 PATTERN_CHARS_MAX: Final = 1_000
 _MEMORY_BYTES_MAX: Final = 2 * 1024 * 1024  # of the compiled pattern and its state cache
 _INSTRUCTIONS_MAX: Final = 5_000  # bounds the time per byte

@@ -52,22 +52,6 @@ from dray.tls import TlsFiles
 from dray.units import format_bytes, format_duration, parse_bytes, parse_duration
 from dray.utils.toml_text import parse_toml
 
-__all__ = [
-    "CONFIG_FILE_BYTES_MAX",
-    "Address",
-    "AddressAndPort",
-    "AddressesAndPorts",
-    "DaemonSettings",
-    "DurationS",
-    "EffectiveSetting",
-    "FilePath",
-    "FlagOptions",
-    "Labels",
-    "ServiceUrls",
-    "SizeBytes",
-    "conflicting_settings_error",
-]
-
 CONFIG_FILE_BYTES_MAX: Final = 1_048_576
 LABELS_MAX: Final = 100  # labels of one node
 _REDACTED_TEXT: Final = "<hidden>"

@@ -27,18 +27,6 @@ from dray.errors import DrayError, InternalError, Unavailable
 from dray.retry import Backoff
 from dray.utils.timeouts import cancel_and_wait
 
-__all__ = [
-    "BACKOFF_RESET_AFTER_S",
-    "LOOPS_MAX",
-    "RESTART_BACKOFF",
-    "SHUTDOWN_GRACE_PERIOD_S",
-    "LoopStatus",
-    "LoopSupervisor",
-    "convert_foreign_cancellation",
-    "run_until_signal",
-    "wait_for_first",
-]
-
 LOOPS_MAX: Final = 64  # per daemon; loops are few and named, not one per object
 RESTART_BACKOFF: Final = Backoff(first_s=0.2, max_s=30.0)
 BACKOFF_RESET_AFTER_S: Final = 60.0  # a loop that ran this long resets its backoff
@@ -57,7 +45,6 @@ class LoopStatus:
     """The status of one loop, for the health service and the metrics.
 
     Attributes:
-        name: The loop.
         is_running: Whether it runs now; False in its backoff and after its end.
         restart_count: How often it was started again since the daemon began.
         last_error: Why it last failed; empty: it never did.
@@ -92,7 +79,6 @@ class LoopSupervisor:
 
         Args:
             clock: Measures how long loops ran, and waits.
-            rng: Draws the jitter of the backoff.
             log: Gets a line for every start again and every end.
             backoff: How long to wait before a failed loop is started again.
         """
@@ -240,11 +226,8 @@ async def run_until_signal(
     of the grace period, stops the wait.
 
     Args:
-        main: The daemon.
-        log: Gets a line for each signal.
         grace_s: Timeout of the graceful shutdown, from the signal; a callable is called again when
             its last value expires.
-        signals: What means stop.
 
     Returns:
         The signal that ended it, or None when it ended by itself.

@@ -14,7 +14,6 @@ from dray.client import Client, SyncClient
 if TYPE_CHECKING:
     from dray.deploy.result import UpResult
 
-__all__ = ["ComposeClient", "SyncComposeClient"]
 
 _P = ParamSpec("_P")
 _Path: TypeAlias = "str | os.PathLike[str]"
@@ -52,9 +51,7 @@ class ComposeClient(Client):
             project_directory: The base of relative paths, instead of the first file's directory.
             env_files: Files with variables, instead of `.env`.
             variables: Added to the process's environment for this deployment.
-            profiles: Active profiles.
             services: Only these services and their dependencies.
-            no_deps: Without those dependencies.
             scale: Replicas by service, instead of the file's.
             build: True: build all images; False: none; None: the missing ones.
             pull: "always" resolves tags again; "missing" keeps pinned images.

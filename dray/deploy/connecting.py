@@ -17,8 +17,6 @@ from dray.deploy.client import ComposeClient, SyncComposeClient
 from dray.errors import DrayError
 from dray.utils.timeouts import cancel_and_wait
 
-__all__ = ["connect", "connect_async"]
-
 REFRESH_INTERVAL_S: Final = 600.0
 
 

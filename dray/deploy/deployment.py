@@ -40,9 +40,6 @@ if TYPE_CHECKING:
     from dray.model import ProjectSpec
 
 
-__all__ = ["Deployment", "add_source_position"]
-
-
 class Deployment:
     """One deployment: create it, then call `prepare`, `build_images` and `apply` in that order.
 
@@ -132,7 +129,6 @@ class Deployment:
         """Get the images to the nodes and apply the project, without waiting for its tasks.
 
         Args:
-            client: The cluster.
             expects_proxies: The caller enables ingress afterwards, so its absence is no problem.
         """
         output, name = self._output, self.loaded.project.name

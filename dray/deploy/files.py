@@ -18,8 +18,6 @@ from dray.errors import UsageError
 from dray.files import STANDARD_INPUT
 from dray.model import string_map
 
-__all__ = ["DEFAULT_FILE_NAMES", "PIPE_PATH_PREFIXES", "FileSelection", "build_load_request"]
-
 DEFAULT_FILE_NAMES: Final = (
     "compose.yaml",
     "compose.yml",
@@ -55,8 +53,6 @@ def build_load_request(
     """Build the Compose loader's request from the flags and the environment.
 
     Args:
-        selection: What the user has named.
-        environment: Variables.
         folder: The working directory, absolute.
         files: Where `.env` and the usual names are looked for.
         resolver: Decrypts env files.

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.model import ServiceSpec
 
-__all__ = ["AddressesByHost", "collect_ingress_warnings", "find_dns_problems"]
 
 LOOKUP_TIMEOUT_S: Final = 1.0  # for all names together; slower lookups produce no warning
 HOST_LOOKUPS_MAX: Final = 16  # names that are looked up
@@ -29,8 +28,6 @@ async def collect_ingress_warnings(
     """Return the services whose ingress routes cannot work yet, each with the reason.
 
     Args:
-        client: The cluster.
-        services: The services that are being deployed.
         expects_proxies: The caller is about to enable ingress.
     """
     from dray.cluster.ingress import is_public

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from dray.views import Node
 
 
-__all__ = ["list_copyable_files", "read_mount_source"]
-
 _SUBDIRECTORIES_MAX = 1000  # that are walked below one mounted directory
 
 
@@ -152,12 +150,7 @@ async def resolve_local_mounts(
     """Return the project with copies of this host's files, or with refusals of its mounts.
 
     Args:
-        client: The cluster.
-        output: Receives notes.
-        loaded: The whole project.
         deployed: The project as the cluster has it.
-        directory: The project directory.
-        services: The services that are applied.
         is_recreated: All tasks are replaced anyway.
     """
     project = loaded.project
@@ -232,10 +225,8 @@ def build_cluster_facts(
     containers, such as those of a CI runner, whose files the node does not see.
 
     Args:
-        nodes: All nodes.
         deployed: The project as the cluster has it.
         boot_id: Of this host's kernel; empty: unknown.
-        addresses: This host's IP addresses.
         is_direct: The cluster is reached on a loopback address, which may be an SSH tunnel too.
     """
     connected = [node.info for node in nodes if node.info is not None and node.info.boot_id]

@@ -15,8 +15,6 @@ from dray.compose.checks.databases import find_database_mounts
 from dray.model import GLOBAL_KINDS, JOB_KINDS, BackupPolicy, MountKind, ProjectSpec
 from dray.views import ServiceChange, SpecChange
 
-__all__ = ["list_backup_notes"]
-
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
 _VISIBLE_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
 _HIDDEN: Final = "(hidden)"
@@ -33,7 +31,6 @@ def list_backup_notes(
 
     Args:
         deployed: The project before it; None: it is new.
-        project: What it applies.
         kept_names: The deployed services that it leaves alone.
         is_confidential: Values may come from an encrypted env file, so none is shown.
     """
@@ -87,7 +84,6 @@ def list_replication_notes(
 
     Args:
         deployed: The project before the deployment; None: it is new.
-        project: What the deployment applies.
         is_confidential: Values may come from an encrypted env file, so none is shown.
     """
     existing = {volume.key: volume for volume in deployed.volumes} if deployed else {}

@@ -8,8 +8,6 @@ from typing import Protocol, TextIO
 
 from dray.errors import UsageError
 
-__all__ = ["DeployOptions"]
-
 
 @dataclass(frozen=True, slots=True)
 class DeployOptions:

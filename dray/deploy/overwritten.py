@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.deploy.options import DeployOutput
 
-__all__ = ["warn_about_overwritten_changes", "warn_if_changed_by_others"]
 
 SERVICES_CHECKED_MAX: Final = 50  # each takes a call, and nobody reads more
 _MODIFYING_CHANGE_KINDS: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
@@ -40,10 +39,6 @@ async def warn_about_overwritten_changes(
     """Warn about changes by others, made since the file was read, that this apply replaced.
 
     Args:
-        client: The cluster.
-        output: Where to write.
-        project: What was applied.
-        changes: What that did.
         read_ago_s: How long before the response the file was read, seconds.
         is_confidential: Hide the values of changes.
     """
@@ -83,10 +78,6 @@ async def warn_if_changed_by_others(
     """Return whether others have changed the applied services since, and warn if so.
 
     Args:
-        client: The cluster.
-        output: Where to write.
-        project: What was applied.
-        changes: What that did.
         is_confidential: Hide the values of changes.
     """
     is_replaced = False

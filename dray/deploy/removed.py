@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.deploy.options import DeployOutput
 
-__all__ = ["retry_after_removal", "wait_until_project_gone", "wait_until_tasks_gone"]
 
 _POLL_INTERVAL_S: Final = 0.5
 
@@ -29,9 +28,6 @@ async def retry_after_removal(
     """Make a call; if it fails because the project is being removed, wait and retry once.
 
     Args:
-        client: A client of the cluster.
-        output: Receives the message about the wait.
-        project: The project.
         timeout_s: How long to wait for the removal.
         call: The call that creates or changes the project.
 
@@ -64,13 +60,7 @@ async def _is_being_removed(client: Client, project: str) -> bool:
 async def wait_until_project_gone(
     client: Client, project: str, report: Callable[[str], None] = lambda _: None
 ) -> None:
-    """Watch a project until it no longer exists.
-
-    Args:
-        client: The cluster.
-        project: The project.
-        report: Receives progress messages.
-    """
+    """Watch a project until it no longer exists."""
     from dray.views import WatchKind
     from dray.views.text import pluralize
 

@@ -6,15 +6,12 @@ from dataclasses import dataclass
 
 from dray.views import ServiceChange
 
-__all__ = ["UpResult"]
-
 
 @dataclass(frozen=True, slots=True)
 class UpResult:
     """A deployment that has succeeded.
 
     Attributes:
-        project: The project's name.
         revision: Its revision afterwards.
         services: What happened to each service.
         warnings: The warnings that were logged.

@@ -12,8 +12,6 @@ from dray.convert.wire import SOURCE_BYTES_MAX
 from dray.deploy.files import DEFAULT_FILE_NAMES, PIPE_PATH_PREFIXES
 from dray.model import ProjectSource
 
-__all__ = ["build_source", "describe_source_change"]
-
 _PART_BYTES_MAX: Final = SOURCE_BYTES_MAX // 3
 _PATH_OVERHEAD_BYTES: Final = 3  # protobuf's tag and length
 

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from dray.deploy.options import DeployOptions
     from dray.views import ApplyProjectResponse
 
-__all__ = ["deploy_project"]
 
 _WARNING_PATTERN: Final = re.compile(r"^(?:dray: )?warning: (.*)", re.MULTILINE)
 _ERROR_BY_OUTCOME: Final[Mapping[WaitOutcome, type[DeployFailed]]] = {

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from dray.views import ReplicatedVolume
 
 
-__all__ = ["check_existing_compose_volumes"]
-
 _NODE_IDENTITY_KEYS: Final = frozenset({"node.hostname", "node.name", "node.id"})
 
 VERDICT_TIMEOUT_S: Final = 8.0  # enough for a small first transfer; a large one is not awaited
@@ -88,7 +86,6 @@ async def check_protection(
 
     Args:
         client: The cluster, which is not asked about a project without such volumes.
-        project: What was deployed.
         wait: Wait until each is protected or has a problem, at most `VERDICT_TIMEOUT_S`.
         clock: None: the system's.
     """

@@ -19,14 +19,6 @@ if TYPE_CHECKING:
     from dray.views import RestartExplanation
 
 
-__all__ = [
-    "describe_failure",
-    "list_failure_reasons",
-    "select_awaited_revisions",
-    "wait_for_outcome",
-    "wait_with_timeout",
-]
-
 # Nodes probe a busy port every second, and the user may just have freed it.
 _RECHECK_DELAY_S: Final = 2.0
 
@@ -108,9 +100,7 @@ def describe_failure(
     """Return a message and next commands for an outcome other than success.
 
     Args:
-        outcome: The outcome.
         service: The first service that did not converge, `PROJECT/SERVICE`.
-        timeout_s: The timeout.
 
     Returns:
         A sentence, and commands with what each is for.
@@ -151,8 +141,6 @@ async def fetch_log_tails(client: Client, project: str, services: Sequence[str])
     """Return the last log lines of one task of each service, under its name.
 
     Args:
-        client: The cluster.
-        project: Their project.
         services: Those that are not as they should be, the most important first.
     """
     fetches = (

@@ -8,8 +8,6 @@ from dray.errors import DrayError
 from dray.machine.core.firewall_rules import FIREWALL_TOOLS
 from dray.machine.tools import run_tool
 
-__all__ = ["list_active_firewalls", "read_open_ports"]
-
 _STATUS_COMMANDS: Final = {
     "ufw": (("ufw", "status"), "Status: active"),
     "firewalld": (("firewall-cmd", "--state"), "running"),

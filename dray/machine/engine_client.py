@@ -28,8 +28,6 @@ from docker.utils.config import load_general_config
 from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.utils.programs import start_program, stop_program, wait_for_exit
 
-__all__ = ["Dialer", "EngineClient", "EngineSession", "dial_docker_command", "dial_unix_socket"]
-
 MAX_RESPONSE_BYTES: Final = 64 * 1024 * 1024  # not for streams
 _READ_CHUNK_BYTES: Final = 65_536
 _MAX_STDERR_BYTES: Final = 2_000

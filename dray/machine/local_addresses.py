@@ -5,8 +5,6 @@ from __future__ import annotations
 import ipaddress
 import socket
 
-__all__ = ["is_local_address", "parse_local_addresses"]
-
 _DISCARD_PORT = 9
 
 

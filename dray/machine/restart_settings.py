@@ -7,13 +7,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-__all__ = [
-    "SYSCTL_DIRECTORIES",
-    "find_restart_risks",
-    "has_daemon_json",
-    "is_ip_forwarding_persistent",
-]
-
 SYSCTL_DIRECTORIES: Final = (
     "/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d",
 )  # fmt: skip

@@ -14,8 +14,6 @@ from dray.addresses import HostPort, parse_host_port
 from dray.errors import InvalidRequest
 from dray.utils.atomic_files import write_file
 
-__all__ = ["StaleEtcdMarker", "mark_etcd_data_stale", "read_stale_etcd_marker"]
-
 _MARKER_FILE_NAME: Final = "superseded"
 
 

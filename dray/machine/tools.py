@@ -8,8 +8,6 @@ from dray.errors import DeadlineExceeded, DrayError, ErrorCode, FailedPreconditi
 from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM, OPTIONAL_PACKAGES_BY_PROGRAM
 from dray.utils.programs import run_program
 
-__all__ = ["TOOL_SEARCH_PATH", "TOOL_TIMEOUT_S", "CommandFailed", "run_tool"]
-
 TOOL_SEARCH_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TOOL_TIMEOUT_S: Final = 30.0  # the largest table takes a second
 ERROR_OUTPUT_CHARS_MAX: Final = 500
@@ -28,7 +26,6 @@ def run_tool(*argv: str, text: str = "") -> str:
     """Run a tool and return its standard output; blocks.
 
     Args:
-        argv: The tool and its arguments.
         text: Its standard input.
 
     Raises:

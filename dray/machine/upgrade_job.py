@@ -26,8 +26,6 @@ from dray.errors import FailedPrecondition, InvalidRequest
 from dray.utils.atomic_files import write_file
 from dray.utils.programs import run_program
 
-__all__ = ["INTERRUPTED_PROBLEM", "JOB_MODULE", "RELEASES_LOCK_NAME", "STAGING_NAME", "UpgradeJob"]
-
 JOB_MODULE: Final = "dray.cli.machine.upgrade"
 INTERRUPTED_PROBLEM: Final = "the step was interrupted, for example by a reboot"
 START_TIMEOUT_S: Final = 60.0  # until the job's process holds its lock
@@ -106,7 +104,6 @@ class UpgradeJob:
         """Store an order, and start the process that carries it out, outside the caller's unit.
 
         Args:
-            order: The order.
             schedulers: Where to ask for its bundle.
 
         Raises:

@@ -13,8 +13,6 @@ from typing import Final
 from dray.errors import InvalidRequest
 from dray.restic.location import Location, LocationKind, parse_sftp_server
 
-__all__ = ["Invocation", "RepositoryAccess", "prepare_invocation"]
-
 _PROXY_VARIABLES: Final = frozenset({"http_proxy", "https_proxy", "no_proxy"})
 _SSH_OPTIONS: Final = {
     "BatchMode": "yes",
@@ -40,7 +38,6 @@ class RepositoryAccess:
         url: As `parse_location` takes it.
         password: Opens the repository. restic ignores white space at its ends.
         s3_access_key: Without keys, restic asks for those of the cloud instance's role.
-        s3_secret_key: The secret of the access key.
         s3_region: Empty to ask the server.
         ca_certificates: PEM text, trusted instead of the system's CAs.
         ssh_key: The text of a private key without a passphrase.

@@ -13,17 +13,6 @@ from typing import Final
 from dray.errors import DrayError, ErrorCode
 from dray.restic.location import LocationKind
 
-__all__ = [
-    "DAMAGE_TEXT",
-    "PERMANENT_FAILURES",
-    "Failure",
-    "build_error",
-    "classify_line",
-    "find_failure",
-    "has_failure",
-    "summarize_output",
-]
-
 DAMAGE_TEXT: Final = "has damaged or missing data"
 
 _DETAIL_CHARACTERS_MAX: Final = 300

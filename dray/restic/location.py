@@ -10,15 +10,6 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 
-__all__ = [
-    "Location",
-    "LocationKind",
-    "SftpServer",
-    "derive_node_password",
-    "parse_location",
-    "parse_sftp_server",
-]
-
 _URL_CHARACTERS_MAX: Final = 1_024
 _PORT_MAX: Final = 65_535
 # No user or host starts with a hyphen, which ssh would take for an option.

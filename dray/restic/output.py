@@ -14,8 +14,6 @@ from dray.errors import InvalidRequest
 from dray.restic.failures import PERMANENT_FAILURES, Failure, classify_line, find_failure
 from dray.units import parse_duration
 
-__all__ = ["Output", "Progress"]
-
 Progress = Callable[[int, int], None]  # bytes done, and the total (0: unknown)
 
 RETRY_TIMEOUT_S: Final = 60.0  # for one request; restic itself retries for 15 minutes

@@ -18,8 +18,6 @@ from dray.restic.output import Output
 from dray.utils.priority import wrap_as_helper
 from dray.utils.timeouts import cleanup_timeout
 
-__all__ = ["Command", "find_program", "run_command"]
-
 CONNECT_TIMEOUT_S: Final = 60.0  # without any activity, until restic has printed something
 STALL_TIMEOUT_S: Final = 300.0  # afterwards; a slow link needs minutes to drain its buffers
 STOP_TIMEOUT_S: Final = 5.0  # for restic to remove its lock

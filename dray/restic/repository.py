@@ -90,8 +90,6 @@ class Repository:
         Args:
             directory: If it is a symbolic link, its target is backed up, under the target's name.
             tags: The snapshot's tags, without commas.
-            host: The snapshot's host.
-            unix_s: The snapshot's time.
             on_progress: Called about once a second.
             may_change: Files that vanish meanwhile are not an error.
         """

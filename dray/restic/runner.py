@@ -24,8 +24,6 @@ from dray.restic.location import parse_location, parse_sftp_server
 from dray.restic.output import Output, Progress
 from dray.restic.process import Command, find_program, run_command
 
-__all__ = ["Call", "Runner"]
-
 _T = TypeVar("_T")
 
 LOCK_RETRY_DELAYS_S: Final = (0.0, 5.0, 10.0, 15.0)

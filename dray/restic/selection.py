@@ -13,8 +13,6 @@ from dray.errors import InvalidRequest
 from dray.restic.snapshots import SNAPSHOT_ID_PATTERN
 from dray.units import parse_duration
 
-__all__ = ["parse_moment", "select_snapshot"]
-
 _DAY_S: Final = 86_400
 _END_OF_DAY: Final = datetime.time(23, 59, 59)
 
@@ -38,7 +36,6 @@ def parse_moment(text: str, now_unix_s: float) -> float | str:
     Args:
         text: `latest` (infinity), 8 to 64 hex digits (an id), a duration (ago), a date (its end),
             or a date with a time. Dates are in this host's zone unless they name one.
-        now_unix_s: The wall clock.
 
     Raises:
         InvalidRequest: It is none of these.

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["SNAPSHOT_ID_PATTERN", "BackupSummary", "Snapshot"]
-
 SNAPSHOT_ID_PATTERN: Final = r"[0-9a-f]{8,64}"  # restic prints the first 8 digits
 
 

@@ -43,7 +43,6 @@ def render_template(
     """Render a template.
 
     Args:
-        template: The template.
         root: The initial value of `.` and `$`.
         functions: Functions in addition to the built-in ones.
 

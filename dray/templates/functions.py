@@ -13,16 +13,6 @@ from urllib.parse import quote_plus
 
 from dray.templates.syntax import TemplateError
 
-__all__ = [
-    "BUILTIN_FUNCTIONS",
-    "OUTPUT_LENGTH_MAX",
-    "Function",
-    "StructValue",
-    "Value",
-    "format_value",
-    "is_true",
-]
-
 OUTPUT_LENGTH_MAX: Final = 1_048_576  # characters of a result, and of each value on the way to it
 PRINTF_WIDTH_MAX: Final = 100  # characters that printf pads to
 
@@ -50,7 +40,6 @@ class StructValue:
         """Return a field.
 
         Args:
-            name: Its name.
             path: How the template has written this group.
 
         Raises:

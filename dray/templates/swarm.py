@@ -28,29 +28,6 @@ from dray.templates.execute import render_template
 from dray.templates.functions import BUILTIN_FUNCTIONS, StructValue, Value
 from dray.templates.syntax import Template, TemplateError, parse
 
-__all__ = [
-    "FILE_TEMPLATE_FUNCTIONS",
-    "HOSTNAME_BYTES_MAX",
-    "REPLICA_VOLUME_SUFFIX",
-    "STANDALONE_SERVICES_PROJECT",
-    "Path",
-    "PlaceholderValues",
-    "TemplateProblem",
-    "TemplateProblems",
-    "ValueScope",
-    "called_file_functions",
-    "container_has_placeholders",
-    "could_expand_to",
-    "expand_container",
-    "expand_file_content",
-    "expand_placeholders",
-    "expand_volume",
-    "has_placeholders",
-    "swarm_service_id",
-    "swarm_service_name",
-    "value_scope",
-]
-
 STANDALONE_SERVICES_PROJECT: Final = "no-stack"
 """The project of services from `docker service create` and the like, which have no stack."""
 
@@ -89,13 +66,8 @@ class PlaceholderValues:
     """The values of the placeholders for one task.
 
     Attributes:
-        project: The project.
-        service: The service.
         labels: Labels of the service (`deploy.labels`).
         slot: Number of the replica; 0 for a service with a task on every node.
-        task_id: The task.
-        node_id: Its node.
-        node_name: Name of the node.
         os: Its operating system, "linux".
         architecture: Its processor as the kernel and Swarm call it, "x86_64".
     """
@@ -155,8 +127,6 @@ def expand_placeholders(
     """Return a string with its placeholders filled in.
 
     Args:
-        text: The text.
-        root: What `.` is.
         functions: Functions beside those of the language.
     """
     if not has_placeholders(text):
@@ -269,7 +239,6 @@ def container_has_placeholders(container: ContainerSpec, volumes: Iterable[Volum
     """Return whether a container has placeholders, apart from those in configs and secrets.
 
     Args:
-        container: The container of a service.
         volumes: The volumes that it mounts.
     """
     return (
@@ -294,8 +263,6 @@ def expand_container(
     """Return a container with its placeholders expanded; invalid ones are left unchanged.
 
     Args:
-        container: The container of a service.
-        values: Those of one task.
         errors: Receives every error, by its path below the service.
     """
     if not container.placeholders:
@@ -390,7 +357,6 @@ def expand_volume(
 
     Args:
         volume: A volume that a task mounts.
-        values: Those of the task.
         errors: Receives every error, by its path below the volume.
     """
     if not _is_volume_template(volume):
@@ -433,9 +399,7 @@ def expand_file_content(
     """Return the content of a config or secret with its placeholders filled in.
 
     Args:
-        values: Those of the task.
         container: What the task runs, filled in.
-        content: The template.
         secrets: Contents that `secret` gives, by their key in the project; as stored.
         configs: The same for `config`.
     """

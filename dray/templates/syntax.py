@@ -11,22 +11,6 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, NoReturn, TypeAlias
 
-__all__ = [
-    "Block",
-    "Call",
-    "DotField",
-    "Literal",
-    "LoopControl",
-    "Node",
-    "Operand",
-    "ParenthesizedPipeline",
-    "Pipeline",
-    "Template",
-    "TemplateError",
-    "Variable",
-    "parse",
-]
-
 NESTING_DEPTH_MAX: Final = 50  # blocks in blocks, and parentheses in parentheses
 VARIABLES_MAX: Final = 100  # at a time
 
@@ -173,7 +157,6 @@ def parse(text: str, functions: Collection[str]) -> Template:
     """Parse a template.
 
     Args:
-        text: Its text.
         functions: Names of the functions that there are.
 
     Raises:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-__all__ = ["prepend_chunk"]
-
 
 async def prepend_chunk(first: bytes, others: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     """Yield a chunk that was read ahead, then the rest of its stream."""

@@ -107,10 +107,8 @@ async def send_request(
 
     Args:
         transport: A stream that no request has used yet.
-        method: The HTTP method.
         target: The path and query, already quoted.
         headers: They must include `Host`; `Content-Length` is added.
-        body: The request's body.
 
     Raises:
         HttpError: The request is malformed, or the response is cut off or not HTTP.

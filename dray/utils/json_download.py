@@ -13,8 +13,6 @@ from dray import __version__
 from dray.clock import SystemClock
 from dray.errors import Unavailable
 
-__all__ = ["download_json"]
-
 _BODY_BYTES_MAX: Final = 262_144
 
 
@@ -24,9 +22,7 @@ def download_json(
     """Return the JSON object at a URL, through the environment's proxy if it has one. Blocks.
 
     Args:
-        url: An HTTP or HTTPS URL.
         timeout_s: The timeout of each socket operation, and the deadline for the body.
-        headers: Additional request headers.
         ca: The only CAs to trust, PEM. Empty: those of the system.
 
     Raises:

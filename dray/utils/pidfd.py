@@ -10,8 +10,6 @@ import ctypes
 import os
 from typing import Final
 
-__all__ = ["open_process", "signal_process"]
-
 # System calls added since Linux 5.1 have the same numbers on x86, ARM, POWER, RISC-V and s390.
 _SYS_PIDFD_SEND_SIGNAL: Final = 424
 _SYS_PIDFD_OPEN: Final = 434

@@ -16,8 +16,6 @@ from typing import Final
 
 from dray.utils.programs import run_program
 
-__all__ = ["BULK_NICENESS", "raise_daemon_priority", "wrap_as_helper"]
-
 DAEMON_NICENESS: Final = -5  # gossip and DNS stay ahead of it
 DAEMON_SESSION_NICENESS: Final = -10  # about the units' CPUWeight=1000
 DAEMON_OOM_SCORE: Final = -900  # as in the units
@@ -56,7 +54,6 @@ def wrap_as_helper(
     program is not wrapped, so that starting it fails as usual.
 
     Args:
-        command: The command.
         is_bulk: Yield to containers. Otherwise it is brief and should not lag: it gets the usual
             nice value, and stays in the daemon's control group.
         proc: This process's directory in /proc.

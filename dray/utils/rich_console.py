@@ -10,8 +10,6 @@ from rich.segment import Segment
 
 from dray.utils.terminal_text import escape_controls, get_raw_stream
 
-__all__ = ["EscapingConsole"]
-
 
 class EscapingConsole(Console):
     """The console of all tables and live displays.

@@ -10,8 +10,6 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final, TextIO, cast
 
-__all__ = ["escape_controls", "escape_line", "escape_stream", "get_raw_stream", "has_controls"]
-
 # C0 without tab and newline, DEL, C1, line and paragraph separators, and bidirectional controls.
 _CONTROL_PATTERN: Final = re.compile(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]"

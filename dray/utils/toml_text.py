@@ -6,8 +6,6 @@ import codecs
 import tomllib
 from typing import Any
 
-__all__ = ["decode_toml", "parse_toml"]
-
 
 def decode_toml(content: bytes) -> str:
     """Return the text of a file in UTF-8, or in UTF-16 with a byte-order mark, with LF line ends.

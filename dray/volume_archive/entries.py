@@ -14,17 +14,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-__all__ = [
-    "MANIFEST_HEADER",
-    "FileChunk",
-    "FileEntry",
-    "FileKind",
-    "describe_entry_difference",
-    "describe_manifest_difference",
-    "digest_content",
-    "display_path",
-]
-
 MANIFEST_HEADER: Final = b"dray-manifest 1\n"
 _DIGEST_BLOCK_BYTES: Final = 65_536  # part of the manifest's format: digests depend on it
 _DISPLAYED_PATH_CHARS_MAX: Final = 300  # in a message

@@ -11,16 +11,6 @@ from typing import Final
 
 from dray.volume_archive.entries import FileKind
 
-__all__ = [
-    "CHECKSUM_PREFIX",
-    "DRAY_ARCHIVE_PAX_COMMENT",
-    "SPARSE_EXTENTS_MAX",
-    "TAR_BLOCK_BYTES",
-    "TAR_TYPE_FLAGS_BY_KIND",
-    "XATTR_PREFIX",
-    "checksum_block",
-]
-
 TAR_BLOCK_BYTES: Final = 512
 DRAY_ARCHIVE_PAX_COMMENT: Final = "dray volume archive 1"
 CHECKSUM_PREFIX: Final = b"dray volume archive sha256 "

@@ -21,8 +21,6 @@ from dray.volume_archive.layout import (
     checksum_block,
 )
 
-__all__ = ["ArchiveReader"]
-
 READ_CHUNK_BYTES: Final = 1_048_576
 EXTENDED_HEADER_BYTES_MAX: Final = 16_777_216  # the names and extended attributes of one file
 _KINDS_BY_TYPE_FLAG: Final = {flag: kind for kind, flag in TAR_TYPE_FLAGS_BY_KIND.items()} | {

@@ -18,8 +18,6 @@ from dray.volume_archive.layout import (
     checksum_block,
 )
 
-__all__ = ["ArchiveWriter"]
-
 _HEADER_NAME_BYTES: Final = 100
 
 
@@ -40,7 +38,6 @@ class ArchiveWriter:
         """Write an entry.
 
         Args:
-            entry: The file.
             extents: Offset and length of each part of a regular file that is not a hole.
             chunks: Exactly the bytes of those parts.
         """

@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 from typing import Any, Final
 
-__all__ = ["explain_live_restore_conflict", "has_only_live_restore_edit", "with_live_restore"]
-
 LIVE_RESTORE_KEY: Final = "live-restore"
 
 

@@ -14,14 +14,6 @@ from dray.machine.core.firewall_rules import open_ports_command
 from dray.machine.core.ranges import find_overlapping_routes
 from dray.views.text import join_truncated
 
-__all__ = [
-    "ENCRYPTION_PORTS",
-    "check_cidr_overlaps",
-    "check_network",
-    "choose_cluster_cidrs",
-    "find_unused_private_cidr",
-]
-
 ENCRYPTION_PORTS: Final = tuple(f"{port}/udp" for port in WIREGUARD_PORTS)
 # Of `dray init`, in the order of `SetupPlan.cluster_cidrs`.
 _RANGE_FLAGS: Final = ("--range", "--vip-range")
@@ -168,7 +160,6 @@ def choose_cluster_cidrs(
 
     Args:
         requested: The user's ranges; None for each that dray chooses.
-        facts: The host's facts.
         plan: The intended setup, with the default ranges.
     """
     if not all(map(_is_ipv4_cidr, filter(None, requested))):
@@ -222,8 +213,6 @@ def find_unused_private_cidr(
     Args:
         wanted: The range that conflicts.
         others: Ranges that the result must not overlap.
-        facts: The host's facts.
-        plan: The intended setup.
     """
     bits = ipaddress.IPv4Network(wanted).prefixlen
     others = (*others, *_list_remote_networks(facts, plan))

@@ -47,7 +47,6 @@ class EngineFacts:
     Attributes:
         state: Whether it responds.
         problem: What is wrong if it does not, as a sentence.
-        docker_info: Its `docker info`.
         restart_risks: Problems that an engine restart or a reboot would cause, each with its fix.
     """
 
@@ -87,7 +86,6 @@ class HostFacts:
     Attributes:
         is_root: Whether this process is root.
         os_ids: `ID` of /etc/os-release, then the words of `ID_LIKE`.
-        services: The init system.
         programs: The required programs that are installed.
         etcd_version: "3.4"; empty if unknown.
         missing_requirements: Requirements of dray's daemons that this Python lacks: "psutil>=7.0".
@@ -99,7 +97,6 @@ class HostFacts:
         own_ports: The ports that dray's own daemons hold.
         addresses: The host's IPv4 addresses.
         ipv6_addresses: Its IPv6 addresses.
-        routes: Its routes.
         free_bytes: The free space for dray's data directory.
         is_clock_synchronized: Whether the clock is synchronized.
         has_time_service: Whether systemd knows an NTP service.

@@ -13,16 +13,6 @@ from typing import Final
 
 from dray.machine.core.ranges import HostRoute
 
-__all__ = [
-    "BoundPort",
-    "default_interface",
-    "is_virtual_interface",
-    "parse_bound_ports",
-    "parse_ipv6_addresses",
-    "parse_routes",
-    "process_display_name",
-]
-
 _TCP_STATE_LISTEN: Final = "0A"
 _VIRTUAL_DEVICE_PATTERN: Final = re.compile(r"$|lo$|docker|br-|veth|dray|virbr|cni|flannel|podman")
 _ROUTE_FLAG_GATEWAY: Final = 0x2  # RTF_GATEWAY

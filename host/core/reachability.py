@@ -120,10 +120,8 @@ def explain_missing_link(
     """Return the error for a new node that reaches no other node through the tunnel.
 
     Args:
-        address: The node's advertise address.
         source_address: The host's address towards the managers; empty if unknown.
         peers: The nodes that were pinged; none if gossip has found none.
-        faults: The faults that the node reports.
         is_manager: Whether it has joined etcd, which has its address too.
         key_number: The key that its tunnel sends with.
     """

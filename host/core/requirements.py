@@ -20,8 +20,6 @@ from dray.host.core.preflight import (
 )
 from dray.machine.core.packages import find_distribution
 
-__all__ = ["check_requirements"]
-
 ETCD_VERSION_MIN: Final = (3, 4)
 FREE_DISK_BYTES_MIN: Final = 10**9
 FREE_DISK_BYTES_RECOMMENDED: Final = 5 * 10**9

@@ -7,16 +7,6 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-__all__ = [
-    "STABLE_UPTIME_S",
-    "UNIT_STATE_PROPERTIES",
-    "is_process_stable",
-    "is_unit_running",
-    "render_trial_drop_in",
-    "render_unit_file",
-    "retarget_unit_file",
-]
-
 STABLE_UPTIME_S: Final = 10.0  # a restarted process counts as running after this long
 UNIT_STATE_PROPERTIES: Final = ("ActiveState", "NRestarts", "ActiveEnterTimestampMonotonic")
 # The packaged scheduler unit explains why this line is removed.

@@ -53,7 +53,6 @@ async def readdress_etcd(
     """Change the local etcd member's address; it catches up from the other members.
 
     Args:
-        steps: This host's setup steps.
         address: Its new IP address.
         managers: The IP addresses of other managers whose scheduler responds.
         is_alone: Continue without the others if none of them runs.

@@ -47,7 +47,6 @@ def write_backup(
         file: The destination; only its owner may read it.
         secret: The passphrase, which is stored nowhere, or the keys to encrypt with.
         layout: The paths of this host, a manager.
-        now_unix_s: The wall clock.
         urls: etcd's client URLs; empty for the local member.
 
     Raises:
@@ -143,7 +142,6 @@ def prune_backups(directory: Path, keep: int = 7, latest: Path | None = None) ->
     """Remove and return a directory's oldest backups; files with other names are kept.
 
     Args:
-        directory: The directory.
         keep: How many newest ones stay, at least 1.
         latest: The backup that was just made. Those with a later date are counted separately:
             either their clock or the current one is wrong, and neither may displace the other.

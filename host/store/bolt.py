@@ -16,8 +16,6 @@ from typing import Final, NamedTuple
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["BoltDatabase", "open_database"]
-
 # bbolt writes its structures in the host's byte order.
 _PAGE_HEADER: Final = struct.Struct("=QHHI")  # id, type, element count, further pages
 _LEAF_ELEMENT: Final = struct.Struct("=IIII")  # flags, offset of the key, key size, value size

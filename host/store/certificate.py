@@ -28,13 +28,6 @@ from dray.host.store.settings import LOOPBACK
 from dray.utils.atomic_files import write_file
 from dray.utils.programs import run_program
 
-__all__ = [
-    "issue_etcd_certificate",
-    "read_etcd_ca",
-    "renew_etcd_certificate_if_due",
-    "write_etcd_ca",
-]
-
 CERTIFICATE_VALIDITY_S: Final = 5 * 365 * 86_400.0  # half of the CA's validity
 RENEW_AT_REMAINING_FRACTION: Final = 1 / 3  # of the validity remaining
 CERTIFICATE_ADDRESSES_MAX: Final = 64
@@ -87,10 +80,7 @@ def issue_etcd_certificate(
     those.
 
     Args:
-        layout: The host's paths.
         ca_bundle: The CA that signs it.
-        address: The host's advertised IP address.
-        now_unix_s: The wall clock.
         endorsements: Cross-signed CA certificates from another manager, PEM.
 
     Raises:

@@ -20,7 +20,6 @@ from dray.tls import Tls
 if TYPE_CHECKING:
     from dray.scheduler.store.etcd.members import EtcdMember
 
-__all__ = ["LocalEtcdMember", "find_local_etcd_member"]
 
 _LAST_MANAGER_MESSAGE: Final = (
     "this node is the cluster's only manager: leaving destroys the cluster"
@@ -35,7 +34,6 @@ class LocalEtcdMember:
 
         Args:
             name: Its etcd member name.
-            address: Its advertised IP address.
             tls: A client certificate from etcd's CA.
             managers: The addresses of the cluster's managers; may include this one.
         """
@@ -111,7 +109,6 @@ def find_local_etcd_member(layout: HostLayout, managers: Iterable[str]) -> Local
     """Return this host's etcd; None: dray runs none here for the cluster. Blocks.
 
     Args:
-        layout: The host's paths.
         managers: Addresses of the cluster's managers.
 
     Raises:

@@ -26,8 +26,6 @@ from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
 from dray.errors import InvalidRequest
 
-__all__ = ["BackupSecret", "EncryptingWriter", "decrypt_chunks", "is_encrypted_with_key"]
-
 BackupSecret: TypeAlias = str | Mapping[int, bytes]
 """A passphrase, or keys by number, of which the first encrypts and any can decrypt."""
 

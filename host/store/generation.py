@@ -68,8 +68,6 @@ def create_etcd_from_database(
     Args:
         database: A copy of an etcd database, on the layout's disk; it is moved.
         layout: Staging paths with etcd's certificates and version record, and without etcd data.
-        name: The etcd member's name.
-        address: Its advertised IP address.
         above: The result of `read_highest_generation`, which the new generation exceeds.
         is_new_instance: The database is from a backup, so its cluster may still run elsewhere.
 
@@ -203,8 +201,6 @@ def rebuild_as_single_member(layout: HostLayout, name: str, address: str) -> int
 
     Args:
         layout: The host's paths; etcd must be stopped.
-        name: The etcd member's name.
-        address: Its advertised IP address.
 
     Raises:
         FailedPrecondition: etcd is not installed, or the data holds no cluster.

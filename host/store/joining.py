@@ -26,8 +26,6 @@ from dray.host.store.settings import render_etcd_settings
 from dray.tls import Tls
 from dray.views import ManagerKeys
 
-__all__ = ["check_etcd_version", "issue_temporary_credentials", "join_etcd"]
-
 PROMOTE_ATTEMPT_S: Final = 2.0  # between two checks that the local etcd still runs
 
 
@@ -70,11 +68,9 @@ async def join_etcd(steps: SetupSteps, urls: str, tls: Tls, name: str, address: 
     A learner that fails is removed again: etcd allows only one, so it would block other hosts.
 
     Args:
-        steps: This host's setup steps.
         urls: The comma-separated client URLs of the other members.
         tls: A client certificate from etcd's CA.
         name: This host's member name.
-        address: Its advertised IP address.
 
     Raises:
         DrayError: etcd refused the member, or it did not catch up. The call can be retried.

@@ -20,18 +20,6 @@ from dray.tls import Tls
 if TYPE_CHECKING:
     from dray.scheduler.store.etcd.members import EtcdMembershipClient
 
-__all__ = [
-    "add_etcd_learner",
-    "has_etcd_data",
-    "is_etcd_member",
-    "move_etcd_data_aside",
-    "promote_member",
-    "remove_learner",
-    "remove_member",
-    "rename_with_numeric_suffix",
-    "restore_set_aside_data",
-    "update_member_peer_url",
-]
 
 JOIN_TIMEOUT_S = 60.0
 PROMOTE_TIMEOUT_S = 300.0  # up to 2 GiB must be replicated first
@@ -77,7 +65,6 @@ def is_etcd_member(urls: str, tls: Tls, name: str) -> bool:
     Args:
         urls: The client URLs of the other members.
         tls: A client certificate from etcd's CA.
-        name: The member's name.
 
     Raises:
         DrayError: etcd failed.
@@ -105,7 +92,6 @@ def add_etcd_learner(
         urls: The comma-separated client URLs of running members.
         tls: A client certificate from etcd's CA.
         name: This host's name.
-        address: Its advertised IP address.
         has_data: The result of `has_etcd_data`. A former member without data joins as a new one.
         wait_s: How long to wait for another host that is joining.
 
@@ -127,8 +113,6 @@ def promote_member(urls: str, tls: Tls, address: str, *, wait_s: float = PROMOTE
     Args:
         urls: The client URLs of the other members; a learner cannot serve this call.
         tls: A client certificate from etcd's CA.
-        address: The learner's IP address.
-        wait_s: The timeout.
 
     Raises:
         NotFound: It is not a member.
@@ -145,7 +129,6 @@ def remove_member(urls: str, tls: Tls, name: str, address: str = "") -> bool:
     Args:
         urls: The client URLs of the other members.
         tls: A client certificate from etcd's CA.
-        name: The host's name.
         address: Its IP address, if known; this also finds a member that never started.
 
     Raises:

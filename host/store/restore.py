@@ -29,8 +29,6 @@ from dray.host.store.program import choose_etcd_minor, record_etcd_minor
 from dray.host.store.settings import render_etcd_settings
 from dray.utils.atomic_files import write_file
 
-__all__ = ["RestoreResult", "restore_backup"]
-
 SNAPSHOT_DIGEST_BYTES: Final = 32  # follows the database; verified when the backup was made
 
 
@@ -65,12 +63,8 @@ def restore_backup(
     they have seen since the backup. Its daemons are not started.
 
     Args:
-        file: The backup.
         secret: Opens it: the passphrase, or keys.
-        layout: The host's paths.
         name: The host's etcd member name.
-        address: Its advertised IP address.
-        now_unix_s: Wall clock.
 
     Raises:
         InvalidRequest: The file is no backup, is damaged, or was encrypted with another secret.

@@ -17,16 +17,6 @@ from dray.errors import InvalidRequest
 from dray.host.layout import HostLayout
 from dray.host.store.program import find_etcd_command, read_recorded_etcd_minor
 
-__all__ = [
-    "LOOPBACK",
-    "build_etcd_command",
-    "build_etcd_options",
-    "client_url",
-    "peer_url",
-    "read_member_name_and_address",
-    "render_etcd_settings",
-]
-
 LOOPBACK: Final = "127.0.0.1"
 BACKEND_QUOTA_BYTES: Final = 2 * 1024**3
 _FILE_HEADER: Final = "# Settings of etcd. dray writes this file; etcd reads it when it starts.\n"
@@ -48,9 +38,7 @@ def render_etcd_settings(
     """Return the text of `HostLayout.etcd_settings_file`.
 
     Args:
-        layout: The host's paths.
         name: The host's etcd member name.
-        address: Its advertised IP address.
         initial_cluster: What `add_etcd_learner` returned; empty: it is the first of a new cluster.
             Once there are data etcd takes the members from them.
     """

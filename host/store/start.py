@@ -22,8 +22,6 @@ from dray.machine.local_addresses import is_local_address
 from dray.machine.superseded import read_stale_etcd_marker
 from dray.utils.priority import raise_daemon_priority
 
-__all__ = ["main"]
-
 POLL_INTERVAL_S: Final = 2.0
 
 

@@ -16,8 +16,6 @@ from typing import Final
 
 from dray.errors import Unavailable
 
-__all__ = ["open_control_socket", "send_control_request", "serve_control_requests"]
-
 MESSAGE_BYTES_MAX: Final = 65_536  # the longest message is a log tail
 REQUEST_TIMEOUT_S: Final = 5.0  # from accepting a connection to its request
 RESPONSE_TIMEOUT_S: Final = 300.0  # some daemons may take 90 s to stop

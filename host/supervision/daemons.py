@@ -12,8 +12,6 @@ from dray.cluster.docker_sockets import ALL_CALLS, QUESTIONS
 from dray.host.layout import HostLayout
 from dray.host.supervision.processes import DRAY
 
-__all__ = ["DAEMON_STOP_ORDER", "Daemon", "Program", "list_daemons"]
-
 # The node reports its shutdown to the next leader, which stores it in etcd.
 DAEMON_STOP_ORDER: Final = ("docker-api", "scheduler", "node", "etcd")
 
@@ -24,7 +22,6 @@ class Program:
 
     Attributes:
         name: Its name in messages, in its log's file name and in `ServiceManager`.
-        command: Its command line.
         activation_sockets: The first connection to one of these starts the program, which gets them
             through `--listeners`, and they outlive it. Empty if it always runs.
         stop_timeout_s: From SIGTERM to SIGKILL, as in a systemd unit.
@@ -55,7 +52,6 @@ class Daemon(Program):
     """A Python program that a host runs if its settings file exists.
 
     Attributes:
-        settings_file: That file.
         current_python: The Python of the host's current release; it exists only with a bundle.
     """
 

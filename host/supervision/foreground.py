@@ -16,8 +16,6 @@ from dray.host.supervision.processes import try_lock_file
 from dray.host.supervision.services import control_socket_path, has_systemd
 from dray.host.supervision.supervisor import ProcessSupervisor
 
-__all__ = ["run_daemons"]
-
 NOT_IN_CLUSTER_MESSAGE: Final = "this host is not in a cluster yet: `dray init` or `dray join`"
 
 

@@ -36,7 +36,6 @@ async def start_logged_process(
 
     Args:
         name: Its name in messages.
-        command: Its command line.
         log: File that its output is added to.
         files: Open files that it gets, under the same numbers.
 

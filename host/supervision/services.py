@@ -23,18 +23,6 @@ from dray.utils.atomic_files import write_file
 from dray.utils.processes import run_process
 from dray.utils.programs import STDOUT
 
-__all__ = [
-    "CommandRunner",
-    "ForegroundServiceManager",
-    "ServiceManager",
-    "SystemdServiceManager",
-    "control_socket_path",
-    "detect_service_manager",
-    "has_custom_docker_api_unit",
-    "has_systemd",
-    "run_command",
-]
-
 JOURNAL_TAIL_LINES: Final = 15
 COMMAND_TIMEOUT_S: Final = 300.0  # a daemon may take 90 s to stop, the node even longer
 UNIT_NOT_LOADED_EXIT_CODE: Final = 5  # exit status of `systemctl stop` for an unknown unit

@@ -30,8 +30,6 @@ from dray.host.supervision.processes import (
 from dray.retry import Backoff
 from dray.utils.processes import stop_process
 
-__all__ = ["ProcessSupervisor"]
-
 POLL_INTERVAL_S: Final = 0.25  # for newly enabled programs, oversized logs and fatal errors
 READINESS_POLL_INTERVAL_S: Final = 0.05
 PROGRESS_INTERVAL_S: Final = 20.0  # between "still starting" messages
@@ -88,10 +86,7 @@ class ProcessSupervisor:
 
         Args:
             programs: All programs that it may run, in start order.
-            log_directory: Where their output goes.
             report: Receives a line for every unexpected exit, slow start and forced stop.
-            rng: The source of the backoff's jitter.
-            restart_backoff: The delay before a restart.
             fatal_exits_per_minute: This many exits of one program are fatal; None for no limit.
             report_starts_and_stops: Whether ordinary starts and stops are reported too.
         """

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["STABLE_S", "URGENT_IDLE_TIMEOUT_S", "TrialJudge", "TrialSample"]
-
 STABLE_S: Final = 5.0  # it must stay ready for this long
 # A singleton's lease allows 7 s, of which two starts take about 4. Only idle time counts: giving
 # up on a slow host would just add another slow start.

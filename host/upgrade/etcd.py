@@ -22,8 +22,6 @@ from dray.host.upgrade.switch import StepFailed
 from dray.utils.http_client import HttpError, connect, send_request
 from dray.utils.polling import poll
 
-__all__ = ["LocalEtcd", "upgrade_etcd"]
-
 CLUSTER_VERSION_TIMEOUT_S: Final = 60.0  # etcd's leader checks the members' versions every 4 s
 START_TIMEOUT_S: Final = 120.0
 SPAWN_TIMEOUT_S: Final = 5.0  # `dray daemon` confirms a restart before the process exists

@@ -25,8 +25,6 @@ from dray.host.upgrade.staging import check_release, run_self_test, stage_releas
 from dray.host.upgrade.switch import StepFailed, detect_trials, switch_daemons
 from dray.machine.upgrade_job import INTERRUPTED_PROBLEM, UpgradeJob
 
-__all__ = ["main", "switch_node"]
-
 POLL_INTERVAL_S: Final = 0.2
 _LOCAL_ID_PREFIX: Final = "local-"  # of an order that no leader gave
 

@@ -31,11 +31,6 @@ if TYPE_CHECKING:
     from dray.addresses import HostPort
     from dray.node.settings import NodeSettings
 
-__all__ = [
-    "LocalHost",
-    "list_daemon_names",
-    "open_node_client",
-]
 
 SCHEDULER_EXTRA_TIMEOUT_S: Final = 10.0  # for an election; no task moves meanwhile
 WAY_BACK_S: Final = 8.0  # of a lease, for the restart of the previous release

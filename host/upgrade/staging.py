@@ -38,8 +38,6 @@ from dray.host.upgrade.switch import StepFailed, detect_trials
 from dray.machine.upgrade_job import JOB_MODULE, UpgradeJob
 from dray.units import format_bytes
 
-__all__ = ["check_release", "run_self_test", "stage_release"]
-
 DOWNLOAD_ROUNDS: Final = 5  # over all schedulers, which may be restarting
 DOWNLOAD_RETRY_INTERVAL_S: Final = 3.0
 _NODE_MODULES: Final = (

@@ -105,8 +105,6 @@ from dray.node.volumes.keeping import VolumeKeeping
 from dray.utils.backoff import Backoff
 from dray.views import LogQuery
 
-__all__ = ["ADOPTION_WAIT_S", "Agent", "AgentDependencies", "AgentSettings"]
-
 ADOPTION_WAIT_S: Final = 3.0  # for the engine, before a new daemon publishes its stored tasks
 RESYNC_INTERVAL_S: Final = 30.0  # the engine's list is compared with ours: an event may be lost
 ENGINE_RETRY_INTERVAL_S: Final = 0.5
@@ -127,8 +125,6 @@ class AgentSettings:
     """The agent's settings, which never change.
 
     Attributes:
-        node_id: The node.
-        node_name: Its name.
         address: IP address by which peers reach it.
         restart_wait_s: How long it waits for a leader before it starts tasks from the stored
             assignment.
@@ -573,7 +569,6 @@ class Agent:
         """Publish a container's exit immediately; the engine reports it later.
 
         Args:
-            container_id: The container.
             may_return: It may start again at once, so clients without another endpoint wait for it.
         """
         self._may_restart_by_exited_id[container_id] = may_return

@@ -33,8 +33,6 @@ from dray.node.runtime.interface import ContainerNetwork
 from dray.node.runtime.interface import HostPortBinding as ForwardedPort
 from dray.node.system.signals import ChangeSignal
 
-__all__ = ["NullDiscovery", "SingleDockerNetwork"]
-
 
 class SingleDockerNetwork:
     """A `NodeNetwork` that consists of one existing Docker network."""

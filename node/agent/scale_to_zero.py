@@ -22,8 +22,6 @@ from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.interfaces import NodeNetwork
 from dray.node.runtime.interface import Runtime
 
-__all__ = ["IDLE_TIMEOUT_S", "ScaleToZeroController"]
-
 IDLE_TIMEOUT_S: Final = 300.0  # without a connection, before a container sleeps
 POLL_INTERVAL_S: Final = 5.0  # poll interval while all of them run
 ASLEEP_POLL_INTERVAL_S: Final = 0.2  # while one sleeps: a client may be waiting
@@ -46,13 +44,8 @@ class ScaleToZeroController:
         """Watch nothing yet.
 
         Args:
-            tasks: All tasks of the node.
-            may_sleep: Whether a task's service may.
             wake: Has a task's runner read its state again.
             network: Watches connections.
-            runtime: Knows the containers' processes.
-            clock: Measures time.
-            log: Gets warnings.
         """
         self._tasks = tasks
         self._may_scale_to_zero = may_sleep

@@ -17,13 +17,6 @@ from dray.node.agent.tasks.lifecycle import stop_container
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import Container, ContainerState, Runtime
 
-__all__ = [
-    "STOP_TIMEOUT_MARGIN_S",
-    "list_tasks_without_dependents",
-    "stop_all_containers",
-    "stop_without_agent",
-]
-
 # Beyond the grace periods: for the engine, and for endpoints to be withdrawn.
 STOP_TIMEOUT_MARGIN_S: Final = 30.0
 _STOPPABLE_STATES: Final = frozenset(
@@ -42,7 +35,6 @@ async def stop_all_containers(
 
     Args:
         tasks: The node's tasks, whose runners run.
-        entry_of: Returns the specification of a task.
         wake: Has a task's runner read its state again.
 
     Raises:
@@ -72,10 +64,7 @@ async def stop_without_agent(
     """Stop containers as `stop_all_containers` does, where no agent runs; nothing is stored.
 
     Args:
-        runtime: The engine.
-        clock: Measures the time that hooks take.
         containers: The containers; those that do not run, or are of no task, are left alone.
-        entry_of: Returns the specification of a task.
 
     Raises:
         DrayError: The engine does not respond, or a process does not exit.

@@ -25,8 +25,6 @@ from dray.node.guard.process import STOP_GRACE_S
 from dray.node.runtime.core.exits import signal_number
 from dray.node.system.signals import ChangeSignal, wait_at_most
 
-__all__ = ["OVERDUE_REMAINING_S", "NullGuard", "SingletonGuard", "SingletonLeaseManager"]
-
 RENEW_INTERVAL_S: Final = 1.0
 LAST_RENEWAL_TIMEOUT_S: Final = 1.5
 OVERDUE_REMAINING_S: Final = GRANT_S - 2.5  # a healthy leader renews a lease before this is left
@@ -74,10 +72,8 @@ class SingletonLeaseManager:
         """Start without any.
 
         Args:
-            tasks: The tasks of the node.
             guard: Kills them when their leases expire.
             work: Returns the spec of a task's newest attempt.
-            clock: Its clocks.
             log: Gets a warning when the guard cannot be updated.
         """
         self._tasks = tasks

@@ -23,8 +23,6 @@ from dray.node.agent.core.task import RestartReviewed, TaskState
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.interfaces import Discovery
 
-__all__ = ["UnhealthyTaskController"]
-
 POLL_INTERVAL_S: Final = 0.5  # while a task has a ticket
 SETTLE_S: Final = 2.0  # until tickets that other nodes drew at the same time have arrived
 
@@ -54,12 +52,9 @@ class UnhealthyTaskController:
         """Start without tickets.
 
         Args:
-            tasks: All tasks of the node.
             get_budget: Returns `unavailable_max` of a task's service.
             wake: Has a task's runner read its state again.
             discovery: Carries the tickets.
-            node_id: This node.
-            clock: Measures turns.
         """
         self._tasks = tasks
         self._get_budget = get_budget

@@ -17,8 +17,6 @@ from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER, filter_removabl
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal
 
-__all__ = ["QUEUED_PROJECTS_MAX", "VOLUMES_PER_REQUEST_MAX", "VolumeRemover"]
-
 VOLUMES_PER_REQUEST_MAX: Final = 1_000  # volumes of one project
 QUEUED_PROJECTS_MAX: Final = 100  # in the queue; the leader asks again for the others
 

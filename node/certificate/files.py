@@ -12,8 +12,6 @@ from dray.errors import FailedPrecondition
 from dray.tls import Tls, TlsFiles
 from dray.utils.atomic_files import write_file
 
-__all__ = ["CertificateStore"]
-
 
 class CertificateStore:
     """The node's certificate. Any thread may use it."""

@@ -62,16 +62,12 @@ class CertificateRenewer:
         """Set up the loop.
 
         Args:
-            certificate: The node's certificate.
-            client: Calls the schedulers.
             is_connected: Returns whether there is a stream to the leader, which proves that TLS
                 works.
             authorities: Returns the ids of the cluster's trusted CAs, the signing one first; empty
                 if unknown.
             reconnect: Reopens the stream to the leader, with the new certificate.
-            faults: Receives the problems.
             clock: Its wall clock is compared with the certificate's dates.
-            rng: Jitters the renewals of many nodes.
             log: Gets a line for each renewal and each failure.
         """
         self._certificate = certificate

@@ -65,12 +65,9 @@ class NodeInstallation:
 
     Attributes:
         node_id: Empty: the daemon never joined a cluster.
-        name: Its name.
         cluster_id: Its cluster; empty: none.
-        schedulers: Of the cluster.
         tls: How the daemon authenticates to them; None: it has no certificate.
         is_insecure: Whether the daemon talks to them without TLS.
-        data_dir: The daemon's data directory.
         run_dir: Its run directory, on tmpfs.
         engine_socket: Socket of the Docker Engine.
         pool: The directory that it was given for replicated volumes, if any.

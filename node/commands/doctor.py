@@ -264,7 +264,6 @@ def find_certificate_problems(
     Args:
         files: The certificate; None: the node has none.
         schedulers: The schedulers that the node connects to.
-        now_unix_s: The host's clock.
     """
     if files is None:
         return ()

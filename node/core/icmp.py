@@ -5,8 +5,6 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-__all__ = ["PACKET_BYTES_MIN", "build_echo_request", "parse_echo_reply"]
-
 _ECHO_REQUEST_TYPE: Final = 8
 _ECHO_REPLY_TYPE: Final = 0
 _ICMP_HEADER: Final = struct.Struct("!BBHHH")

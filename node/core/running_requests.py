@@ -15,8 +15,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["TcpConnection", "has_running_request"]
-
 SLOW_REQUEST_S: Final = 1.0
 STREAM_LENGTH_MIN_S: Final = 0.5  # from the request to the last data: more may follow
 STREAM_PAUSE_MAX_S: Final = 3.0  # between two parts of such a response

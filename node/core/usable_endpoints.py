@@ -29,19 +29,6 @@ from typing import Final, TypeAlias
 from dray.model import Endpoint, EndpointView, Epoch, Health, MemberState, SlotKey
 from dray.names import TaskId
 
-__all__ = [
-    "EndpointDecision",
-    "EndpointSelection",
-    "EndpointStatus",
-    "classify_endpoint",
-    "has_ready_endpoint",
-    "is_ready",
-    "keeps_ready_endpoints",
-    "prefer_own_zone",
-    "repeat_by_weight",
-    "select_endpoints",
-]
-
 WEIGHTED_ENTRIES_MAX: Final = 1_000  # entries in a weighted list
 NO_TRAFFIC_REASON: Final = "its revision gets no traffic"
 OTHER_ZONE_REASON: Final = "in another zone"
@@ -70,7 +57,6 @@ class EndpointDecision:
     """Why one endpoint is used or not.
 
     Attributes:
-        view: The endpoint.
         is_used: Whether it gets traffic.
         reason: A constant phrase for users: "healthy", "unhealthy", "node is dead", "another
             network", "older task of the slot" …

@@ -21,8 +21,6 @@ from typing import Final
 from dray.node.dns.core.cache import ResponseTable
 from dray.node.dns.core.config import ServerCounts
 
-__all__ = ["BATCH_DATAGRAMS_MAX", "QUERY_BYTES_MAX", "DatagramBatch"]
-
 BATCH_DATAGRAMS_MAX: Final = 64  # read from one socket before moving on to the next
 QUERY_BYTES_MAX: Final = 4_096  # a query has one name; a longer datagram is cut and malformed
 _DNS_ID_BYTES: Final = 2
@@ -109,7 +107,6 @@ class DatagramBatch:
             bound: A non-blocking IPv4 socket.
             tables: Cached responses, by packed client address and then by query; without DNS ids.
             miss: Called for each cache miss, after the earlier datagrams were answered.
-            counts: The counters to update.
             most: Maximum number of datagrams, at most `BATCH_DATAGRAMS_MAX`.
         """
         descriptor = bound.fileno()

@@ -14,8 +14,6 @@ from dray.daemon.tasks import wait_for_first
 from dray.model import FactView
 from dray.node.interfaces import ViewSource
 
-__all__ = ["DebouncedViewSource"]
-
 ADDITIONS_DEBOUNCE_S: Final = 1.0
 # Least time between two checks whether a delayed change has become urgent.
 POLL_INTERVAL_S: Final = 0.05

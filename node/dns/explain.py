@@ -18,8 +18,6 @@ from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, LookupResult, Servic
 from dray.node.dns.nameserver import DnsServer
 from dray.views import DnsAnswer, DnsEndpoint, DnsQuery
 
-__all__ = ["explain_query"]
-
 
 async def explain_query(query: DnsQuery, server: DnsServer) -> DnsAnswer:
     """Return the server's response to a query, and the reasons. Runs on the server's loop.

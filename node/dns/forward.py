@@ -66,9 +66,6 @@ class PendingQuery:
 
     Attributes:
         client_address: Address of who asks.
-        query: The query.
-        size_bytes_max: Largest answer.
-        send_response: Sends it.
     """
 
     client_address: str
@@ -127,7 +124,6 @@ class Forwarder:
 
         Args:
             group: Runs what is under way; when it ends, so does that.
-            clock: Measures the time.
             rng: Draws ids, from a source that others cannot guess.
             deadline_s: How long a question may wait, over all servers.
         """

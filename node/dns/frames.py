@@ -18,8 +18,6 @@ from typing import Any, Final
 
 from dray.model import Endpoint, EndpointView, Epoch, SlotKey
 
-__all__ = ["FRAME_BYTES_MAX", "Kind", "encode_frame", "read_frame"]
-
 FRAME_BYTES_MAX: Final = 64 * 2**20  # of one message; some services of thousands of endpoints
 _LENGTH_PREFIX: Final = struct.Struct("!I")
 

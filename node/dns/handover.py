@@ -29,17 +29,6 @@ from dray.model import ServiceKey
 from dray.node.dns.sockets import BoundSockets
 from dray.utils.pidfd import open_process, signal_process
 
-__all__ = [
-    "HandoverPaths",
-    "HandoverSocket",
-    "PreviousServer",
-    "find_previous_server",
-    "kill_peer",
-    "kill_previous_server",
-    "send_handover",
-    "short_socket_path",
-]
-
 HANDOVER_TIMEOUT_S: Final = 5.0  # generous: the server answers queries in microseconds
 PASSED_FDS_MAX: Final = 250  # that Linux sends at once (SCM_MAX_FD is 253)
 HANDOVER_SUMMARY_BYTES_MAX: Final = 64 * 2**20
@@ -65,7 +54,6 @@ class PreviousServer:
     """A previous daemon's DNS server that is still serving.
 
     Attributes:
-        sockets: Its sockets.
         services: The services for which it has endpoints.
         client_addresses: The client addresses that it knows.
         connection: Close this when the new server is serving.

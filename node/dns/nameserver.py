@@ -85,8 +85,6 @@ class DnsServer:
 
         Args:
             config: Where to listen, and for whom.
-            clock: Measures the time.
-            rng: Draws the order of addresses.
             id_rng: Draws ids, from a source that others cannot guess.
         """
         self._config = config
@@ -177,7 +175,6 @@ class DnsServer:
         """Listen and answer until it is cancelled.
 
         Args:
-            on_ready: Called once it listens.
             bound: Sockets that listen already, to be closed in the end; None: it makes them.
 
         Raises:
@@ -398,7 +395,6 @@ class DnsServer:
         """Return the response to a message, a `PendingQuery` to forward, or None to send nothing.
 
         Args:
-            data: The message.
             client: Address of who sent it.
             size_bytes_max: Largest answer; None: as the query says (UDP).
         """

@@ -81,7 +81,6 @@ class NodeDns:
         Args:
             config: Where to listen, and for whom.
             source: Gossip.
-            clock: Measures the time.
             log: Gets a line when something about the upstream servers changes.
             resolv_conf: The host's resolv.conf; polled every few seconds.
             staying: Lets the server outlive `run` and the daemon; None: it exits with them.

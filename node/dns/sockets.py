@@ -20,14 +20,6 @@ from dray.addresses import HostPort
 from dray.errors import Unavailable
 from dray.node.dns.core.config import SOCKETS_PER_ADDRESS
 
-__all__ = [
-    "TCP_BACKLOG",
-    "BoundSockets",
-    "bind_sockets",
-    "bind_tcp_listener",
-    "bind_udp_sockets",
-]
-
 TCP_BACKLOG: Final = 64  # connections that wait to be accepted
 RECEIVE_BUFFER_BYTES: Final = 425_984  # of one socket; some thousand queries
 SEND_BUFFER_BYTES: Final = 1_048_576

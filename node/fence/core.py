@@ -35,17 +35,6 @@ from dray.cluster.replication import (
 )
 from dray.errors import FailedPrecondition
 
-__all__ = [
-    "NONCE_BYTES",
-    "Confirmations",
-    "DurableState",
-    "LeaseKeeper",
-    "LeaseTiming",
-    "RenewalRequest",
-    "check_order",
-    "has_leases",
-]
-
 NONCE_BYTES: Final = 16
 _REQUEST_PREFIX: Final = b"DRL1\x01"
 _RESPONSE_PREFIX: Final = b"DRL1\x02"
@@ -103,7 +92,6 @@ class RenewalRequest:
     Attributes:
         witness: Its node id.
         address: Its IP address; empty: the assignment has none.
-        data: The datagram.
     """
 
     witness: str
@@ -162,9 +150,6 @@ class LeaseKeeper:
         """Start from the stored state; every witnessed lease counts as renewed now.
 
         Args:
-            node_id: This node.
-            stored: What is on the disk.
-            now_s: The time.
             confirmations: Those of the previous keeper, only if it ran during this boot.
             timing: None: the protocol's defaults.
         """

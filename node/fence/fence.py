@@ -30,7 +30,6 @@ from dray.node.system.systemd import start_detached
 if TYPE_CHECKING:  # the fence process imports this package, and does not log
     from dray.daemon.log import Logger
 
-__all__ = ["Fence", "stop_fence"]
 
 SYSTEMD_SCOPE_DESCRIPTION: Final = (
     "dray: stops the writers of a volume whose lease expires, even if the node daemon is down"
@@ -69,11 +68,7 @@ class Fence:
         """Make the handle, without any I/O.
 
         Args:
-            data_dir: The daemon's data directory.
             run_dir: Its run directory, on tmpfs.
-            node_id: The node.
-            address: Its advertised IP address.
-            clock: Paces the supervision.
             log: Gets starts and failures of the process.
             port: The UDP port of all nodes.
             timing: None: the protocol's defaults.

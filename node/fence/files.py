@@ -22,17 +22,6 @@ from dray.node.system.files import read_file
 from dray.utils.atomic_files import write_file
 from dray.utils.polling import poll_blocking
 
-__all__ = [
-    "MESSAGE_BYTES_MAX",
-    "RunFiles",
-    "decode_assignment",
-    "encode_message",
-    "find_process",
-    "kill_process",
-    "read_state",
-    "write_state",
-]
-
 MESSAGE_BYTES_MAX: Final = 16 * 1024 * 1024
 STATE_FILE_NAME: Final = "write-leases.json"
 KILL_TIMEOUT_S: Final = 5.0

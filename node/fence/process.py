@@ -46,8 +46,6 @@ from dray.node.resources.proc_files import read_boot_id
 from dray.node.system.files import make_directory
 from dray.utils.atomic_files import write_file
 
-__all__ = ["FenceProcess", "main"]
-
 FIRST_ASSIGNMENT_TIMEOUT_S: Final = 10.0  # a process that starts without leases waits this long
 REQUEST_TIMEOUT_S: Final = 8.0  # for one request of the daemon, including its write
 STORE_RETRY_INTERVAL_S: Final = 1.0

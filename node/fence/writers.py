@@ -12,8 +12,6 @@ from typing import Final
 
 from dray.node.guard.process import SIGKILL_NUMBER, signal_container
 
-__all__ = ["Writer", "find_container_id", "find_writers", "list_mounted_volumes", "stop_writer"]
-
 STOPPED_RECORDS_MAX: Final = 1_000
 _FREEZER_V1_ROOT: Final = "/sys/fs/cgroup/freezer"
 # "/docker/ID" with the cgroupfs driver, "/system.slice/docker-ID.scope" with systemd's.
@@ -27,7 +25,6 @@ class Writer:
     """A container that mounts fenced volumes.
 
     Attributes:
-        container_id: Docker's id.
         volumes: Their names.
         freezers: The directories of its processes' cgroup v1 freezers.
     """

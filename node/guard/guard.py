@@ -21,8 +21,6 @@ from dray.node.system.files import make_directory, read_file
 from dray.node.system.systemd import start_detached
 from dray.utils.atomic_files import write_file
 
-__all__ = ["Guard", "GuardedTask"]
-
 SYSTEMD_SCOPE_DESCRIPTION: Final = (
     "dray: stops singletons whose lease expires, even if the node daemon is down"
 )
@@ -33,8 +31,6 @@ class GuardedTask:
     """A singleton task on this node, with its lease deadline.
 
     Attributes:
-        task_id: The task.
-        slot: Its slot.
         expires_at_s: It may run until then, on CLOCK_BOOTTIME; 0: it may not.
         container_id: Its container; empty: it has none.
         stop_signal: The number of the signal that stops it.

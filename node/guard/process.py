@@ -23,16 +23,6 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-__all__ = [
-    "DEADLINES_FILE_NAME",
-    "LOCK_FILE_NAME",
-    "STOP_GRACE_S",
-    "daemonize",
-    "find_due_signals",
-    "main",
-    "signal_container",
-]
-
 DEADLINES_FILE_NAME: Final = "guarded.json"
 LOCK_FILE_NAME: Final = "lock"
 STOP_GRACE_S: Final = 2.0  # grace period for a clean exit

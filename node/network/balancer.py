@@ -45,8 +45,6 @@ from dray.node.network.linux.bridge_ports import HairpinModeTracker
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaim, PortClaims
 
-__all__ = ["LoadBalancerTable"]
-
 # A conntrack scan takes 10 ms to seconds and blocks writes meanwhile. So after each scan, removed
 # endpoints are batched for a while: well below the minimum quarantine of an address.
 CONNTRACK_TIME_SHARE_MAX: Final = 0.02

@@ -17,8 +17,6 @@ from dray.node.runtime.docker.core.answers import EngineJson
 from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.runtime.docker.core.errors import to_single_line
 
-__all__ = ["NAT_UNPROTECTED_OPTION", "DockerNetworkClient"]
-
 RESPONSE_TIMEOUT_S: Final = 20.0
 _BRIDGE_NAME_OPTION: Final = "com.docker.network.bridge.name"
 _MASQUERADE_OPTION: Final = "com.docker.network.bridge.enable_ip_masquerade"

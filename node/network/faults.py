@@ -9,8 +9,6 @@ from dray.clock import Clock
 from dray.daemon.log import Logger
 from dray.model import Fault, FaultKind
 
-__all__ = ["NetworkFaults"]
-
 FAULTS_MAX: Final = 32  # reported at once
 
 

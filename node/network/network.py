@@ -110,9 +110,7 @@ class OverlayNetwork:
 
         Args:
             directory: The directory for addresses and the containers' resolv.conf files.
-            engine: The Docker Engine's networks.
             clock: For address quarantine, fault times and the loops.
-            log: Gets a line for every repair.
             resolv_conf: Generates the containers' resolv.conf; None: Docker's own is used.
             handover_max_s: Maximum time to keep the previous daemon's table entries.
             run_dir: For what lasts until the host reboots; None: `directory`.

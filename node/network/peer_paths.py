@@ -23,14 +23,6 @@ from dray.node.network.core.table.ruleset import TUNNEL_NAME
 from dray.node.network.core.wireguard import describe_tunnel_ports
 from dray.node.network.linux.ping import PROBE_BYTES_MIN, probe_path_mtus
 
-__all__ = [
-    "PeerPathMonitor",
-    "describe_low_path_mtu",
-    "describe_remedy",
-    "probe_peer_mtus",
-    "read_route_mtus",
-]
-
 PROBE_INTERVAL_S: Final = 30.0
 RETRY_INTERVAL_S: Final = 5.0  # after a peer did not answer
 FIRST_PROBE_DELAY_S: Final = 5.0  # peers often start together

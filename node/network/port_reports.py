@@ -14,8 +14,6 @@ from dray.model import PortProtocol
 from dray.node.network.core.busy_ports import BusyPortTracker
 from dray.node.network.linux.port_claims import PortClaim, PortClaims
 
-__all__ = ["PortReporter"]
-
 PROBE_INTERVAL_S: Final = 1.0
 BUSY_PORTS_MAX: Final = 256  # in one report
 

@@ -26,8 +26,6 @@ from dray.node.network.linux.port_claims import PortClaims
 from dray.node.network.port_reports import PortReporter
 from dray.node.network.worker import CoalescingRunner, SerialThreadWorker
 
-__all__ = ["TableWriter"]
-
 WRITE_INTERVAL_MIN_S: Final = 0.05  # between two writes of the table, however often gossip changes
 # Well below the time for which a withdrawn endpoint still serves.
 WRITE_INTERVAL_MAX_S: Final = 0.25
@@ -54,7 +52,6 @@ class TableWriter:
             claims: The ports that this node publishes.
             worker: Calls the balancer, one call at a time.
             faults: Gets those of the source "table".
-            clock: For pauses and the handover.
             handover_s: How long at most an earlier daemon's table is served as well.
             ipv6: Follows each write.
         """

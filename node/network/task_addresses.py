@@ -223,9 +223,7 @@ class HostPortAllocator:
         """Claim the ports of a new task of a service: all of them, or none.
 
         Args:
-            service: The task's service.
             ports: Its ports; those in ingress mode are ignored.
-            tasks: The attached tasks.
         """
         claimed_ports: list[NodePort] = []
         for port in ports:

@@ -17,8 +17,6 @@ from dray.node.interfaces import PublicKeys
 from dray.node.system.files import make_directory, read_file
 from dray.utils.atomic_files import write_file
 
-__all__ = ["WireGuardKeys"]
-
 _FILE_PATTERN: Final = "wireguard-{}.key"
 
 

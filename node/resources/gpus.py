@@ -18,15 +18,6 @@ from dray.model import Gpu
 from dray.utils.processes import Worker
 from dray.utils.programs import STDOUT
 
-__all__ = [
-    "GPUS_MAX",
-    "GpuReading",
-    "GpuSource",
-    "NvidiaGpus",
-    "parse_driver_information",
-    "parse_smi_output",
-]
-
 GPUS_MAX: Final = 64  # of one node
 SMI_TIMEOUT_S: Final = 20.0  # without persistence mode it loads the driver first, for 3 to 5 s
 _OUTPUT_BYTES_MAX: Final = 65_536

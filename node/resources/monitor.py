@@ -74,16 +74,12 @@ class HostMonitor:
         """Make a monitor; nothing is measured yet.
 
         Args:
-            runtime: The engine.
             containers: Returns the containers of running tasks.
-            faults: Gets the faults.
-            clock: Measures time.
             data_dir: The node's data directory, whose disk is watched too.
             reserve: Reserved for the system: thousandths of a CPU and bytes of memory; None: a
                 share of the host.
             tasks_max: Tasks that the node has addresses for.
             gpus: Finds GPUs; None: they are not looked for.
-            log: Gets warnings.
             slots: Returns the slots of tasks.
         """
         self._runtime = runtime
@@ -382,8 +378,6 @@ async def report_engine_changes(
 
     Args:
         engine: Returns the engine as last seen; None: it has not responded yet.
-        reconnect: Opens a new stream.
-        clock: Measures time.
     """
     reported = _reported_fields(engine())
     while True:

@@ -19,18 +19,6 @@ from dray.machine.etcd_disk import is_etcd_disk_full
 from dray.node.resources.core.capacity import ContainerCounters, DiskReading, HostReading
 from dray.node.resources.core.mounts import parse_network_mounts
 
-__all__ = [
-    "CgroupFiles",
-    "TaskReading",
-    "find_cgroup",
-    "find_containerd_root",
-    "read_boot_id",
-    "read_container_counters",
-    "read_disk",
-    "read_host_counters",
-    "read_task_counters",
-]
-
 _PRESSURE_PATTERN = re.compile(r"some avg10=([0-9.]+)")
 _FILE_BYTES_MAX: Final = 65_536
 _MOUNTINFO_BYTES_MAX: Final = 4_194_304  # a container has several, of 300 B each

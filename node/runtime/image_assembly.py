@@ -37,7 +37,6 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-__all__ = ["ImageAssembler"]
 
 DECOMPRESSED_CHUNK_BYTES: Final = 1_048_576
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"

@@ -31,40 +31,6 @@ from dray.model import (
 from dray.names import ClusterId, TaskId
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
-__all__ = [
-    "HELPER_VOLUME_PATH",
-    "Container",
-    "ContainerIdentity",
-    "ContainerMounts",
-    "ContainerNetwork",
-    "ContainerRequest",
-    "ContainerState",
-    "ContainerUsage",
-    "CreateResult",
-    "EngineInfo",
-    "ExecRequest",
-    "ExecSession",
-    "HostPortBinding",
-    "LocalLayers",
-    "LogChunk",
-    "LogQuery",
-    "LogStream",
-    "MountedVolume",
-    "PullProgress",
-    "PullResult",
-    "RefusalKind",
-    "Refused",
-    "RegistryCredentials",
-    "Runtime",
-    "RuntimeEvent",
-    "RuntimeEventKind",
-    "StartResult",
-    "Volume",
-    "VolumeRequest",
-    "is_plain_anonymous_volume",
-]
-
-
 HELPER_VOLUME_PATH: Final = "/volume"
 """The path at which the container of `Runtime.open_volume` mounts the volume."""
 
@@ -74,8 +40,6 @@ class ContainerIdentity:
     """The task that a container belongs to; stored in its labels, for adoption by a later daemon.
 
     Attributes:
-        cluster_id: The cluster.
-        task_id: The task.
         attempt: Number of the container run, from 1.
         slot: The slot, with project and service.
     """
@@ -175,10 +139,8 @@ class Container:
     """A container as the engine describes it.
 
     Attributes:
-        container_id: Docker's id.
         name: Docker name.
         identity: The task that it belongs to, from its labels; None: not one of dray's.
-        state: Its state.
         health: Result of its health check.
         exit_code: Exit status, once EXITED.
         oom_killed: Whether the kernel killed it for memory.
@@ -258,7 +220,6 @@ class Refused:
     """The engine refused a request. The call has changed nothing.
 
     Attributes:
-        kind: The kind of refusal.
         message: The engine's message, on one line of at most 500 characters.
         retryable: Whether the same call may succeed later by itself (registry unreachable, port
             still in use …).
@@ -274,7 +235,6 @@ class CreateResult:
     """The container exists and has never run.
 
     Attributes:
-        container_id: Docker's id.
         dropped_settings: Settings that the container lacks because this host does not support them,
             by their names in a Compose file.
     """
@@ -473,7 +433,6 @@ class PullProgress:
 
     Attributes:
         layers_done: Layers that are on the node.
-        layers_total: Known layers.
         bytes_done: Bytes pulled.
         bytes_total: Size of the layers whose size is known.
         has_sizes: Whether the size of every layer is known.
@@ -491,8 +450,6 @@ class RegistryCredentials:
     """Credentials for a registry; `repr` shows only the user's name.
 
     Attributes:
-        username: The user's name.
-        password: Their password.
         identity_token: Exchanged for a token of the registry; takes precedence over the password.
         registry_token: A token of the registry; takes precedence over the others.
     """
@@ -624,7 +581,6 @@ class Runtime(Protocol):
         at the same time.
 
         Args:
-            container_id: Docker's id.
             signal: "SIGTERM" …; empty: the container's own stop signal.
             grace_s: Seconds between signal and kill, >= 0.
 
@@ -648,7 +604,6 @@ class Runtime(Protocol):
         There is no time limit. An engine that becomes unreachable during the wait is waited for.
 
         Args:
-            container_id: The container.
             process_ended: Called at most once, when the main process has ended and the engine has
                 not reported it yet; not called if the kernel cannot tell.
         """
@@ -666,7 +621,6 @@ class Runtime(Protocol):
         """Return the container with this id or Docker name; None: there is none.
 
         Args:
-            container_id: Its id or name.
             seen_within_s: Accept a cached result up to this age, if no event has come since.
         """
         ...
@@ -679,7 +633,6 @@ class Runtime(Protocol):
         Those whose other labels are incomplete have no identity.
 
         Args:
-            cluster_id: The cluster.
             but: Ids to leave out, which saves a request for each.
             task_id: Only those with this task's label.
         """

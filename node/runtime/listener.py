@@ -12,8 +12,6 @@ from typing import Final
 
 from dray.node.runtime.interface import RuntimeEvent, RuntimeEventKind
 
-__all__ = ["BACKLOG_EVENTS_MAX", "RECONNECTED_EVENT", "EventListener"]
-
 BACKLOG_EVENTS_MAX: Final = 4096  # some events for each of 508 containers
 RECONNECTED_EVENT: Final = RuntimeEvent(RuntimeEventKind.RECONNECTED, "", None, 0.0)
 

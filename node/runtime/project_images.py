@@ -28,8 +28,6 @@ from dray.node.runtime.interface import (
 from dray.utils.chunks import prepend_chunk
 from dray.views import ImageInfo, ImageLookup
 
-__all__ = ["ImageStore", "ProjectImages"]
-
 
 class ProjectImages:
     """The methods of `Runtime` that take an image name, confined to one project."""

@@ -21,8 +21,6 @@ from dray.model import Member, MemberState, ReachKind
 from dray.node.interfaces import Discovery
 from dray.retry import Backoff
 
-__all__ = ["is_host_unresponsive", "wait_for_next_leader"]
-
 CHECK_INTERVAL_S: Final = 0.1  # view changes within this time are checked together
 RETRY_BACKOFF: Final = Backoff(first_s=0.25, max_s=8.0)  # after each round of the schedulers
 
@@ -65,7 +63,6 @@ async def wait_for_next_leader(
         query_leader: Tells a scheduler what this node found; returns the leader that it names, or
             None.
         discovery: Knows who is silent.
-        clock: Waits.
     """
     while True:
         await _wait_for_responsiveness_change(discovery, leader.host, clock, is_unresponsive=False)

@@ -77,8 +77,6 @@ from dray.retry import Backoff
 from dray.tls import Tls, client_channel
 from dray.utils.timeouts import cancel_and_wait, cleanup_timeout
 
-__all__ = ["GOODBYE_TIMEOUT_S", "Session", "SessionDependencies", "SessionSettings"]
-
 MIN_SCHEDULER_VERSION: Final = "0.0.1"  # oldest version of dray that this node can work with
 CONNECT_TIMEOUT_S: Final = 5.0  # for the response to a Hello
 UNRESPONSIVE_HOST_TIMEOUT_S: Final = 2.0  # the same if gossip cannot reach the scheduler's host
@@ -185,9 +183,6 @@ class Session:
         """Make a session that is not connected.
 
         Args:
-            settings: How to reach the schedulers.
-            parts: The parts of the node.
-            identity: The node's identity.
             config: The configuration saved in an earlier run of the daemon; None: it never joined.
         """
         self.settings = settings

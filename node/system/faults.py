@@ -11,8 +11,6 @@ from dray.daemon.log import Logger
 from dray.model import Fault, FaultKind
 from dray.node.system.signals import ChangeSignal
 
-__all__ = ["FaultRegistry"]
-
 MESSAGE_CHARS_MAX: Final = 2_000  # of one fault
 
 

@@ -10,8 +10,6 @@ from typing import Final
 
 from dray.utils.programs import run_program
 
-__all__ = ["start_detached", "wrap_in_systemd_scope"]
-
 OWN_CGROUP_FILE: Final = Path("/proc/self/cgroup")  # "0::/system.slice/dray-node.service"
 START_TIMEOUT_S: Final = 10.0
 
@@ -25,9 +23,7 @@ def wrap_in_systemd_scope(
     not in a service, or systemd-run is missing, the command is returned unchanged.
 
     Args:
-        command: The command.
         name: The prefix of the scope's unit name.
-        description: The scope's description.
         cgroups: The file that lists this process's control groups.
     """
     tool = shutil.which("systemd-run")
@@ -44,9 +40,7 @@ def start_detached(command: tuple[str, ...], name: str, description: str) -> boo
     """Run a command that daemonizes, in a scope if possible; return whether it succeeded. Blocks.
 
     Args:
-        command: The command.
         name: The prefix of the scope's unit name.
-        description: The scope's description.
     """
     for candidate in dict.fromkeys((wrap_in_systemd_scope(command, name, description), command)):
         with contextlib.suppress(OSError):

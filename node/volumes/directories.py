@@ -8,23 +8,11 @@ import secrets
 
 from dray.errors import FailedPrecondition, NotFound
 
-__all__ = [
-    "ensure_replaceable_directory",
-    "is_unfinished",
-    "list_staging_directories",
-    "new_staging_path",
-    "old_data_path",
-    "parse_userns_offset",
-    "resolve_bind_directory",
-    "resolve_volume_directory",
-]
-
 
 def resolve_volume_directory(volume: str, mountpoint: str) -> str:
     """Return the real directory of a volume, after undoing a swap that a crash interrupted.
 
     Args:
-        volume: Its name.
         mountpoint: `Runtime.find_volume_directory` of it.
 
     Raises:

@@ -27,8 +27,6 @@ from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.utils.atomic_files import write_file
 
-__all__ = ["VolumeKeeping"]
-
 CHECK_INTERVAL_S: Final = 15.0  # `docker container prune` lifts the protection until then
 REMOVAL_TIMEOUT_S: Final = 10.0  # for the containers of ended tasks; `dray down` waits that long
 _POLL_INTERVAL_S: Final = 0.1

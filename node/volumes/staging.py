@@ -29,8 +29,6 @@ from dray.volume_archive.entries import (
 )
 from dray.volume_archive.reader import ArchiveReader
 
-__all__ = ["swap_directories", "sync_file_system", "unpack_and_verify"]
-
 _AT_FDCWD: Final = -100
 _RENAME_EXCHANGE: Final = 2
 

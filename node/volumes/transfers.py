@@ -36,8 +36,6 @@ from dray.utils.processes import Worker
 from dray.views import VolumeTarget
 from dray.volume_archive.entries import MANIFEST_HEADER
 
-__all__ = ["VolumeTransfers", "copy_directory", "remove_directory"]
-
 CHUNK_BYTES: Final = 65_536
 _REPORT_BYTES_MAX: Final = 1024**2  # a worker's error is one line of JSON, with whole paths
 _CANCELLED_TIMEOUT_S: Final = 2.0  # for cleaning up; the daemon may be stopping

@@ -20,17 +20,6 @@ from dray.errors import FailedPrecondition
 from dray.volume_archive.entries import FileChunk, FileEntry, FileKind, digest_content, display_path
 from dray.volume_archive.layout import SPARSE_EXTENTS_MAX
 
-__all__ = [
-    "FILE_TYPE_BY_KIND",
-    "FileTree",
-    "find_extents",
-    "is_portable_xattr",
-    "read_chunks",
-    "remove_tree",
-    "wrap_file_errors",
-    "write_chattr_flags",
-]
-
 CHUNK_BYTES: Final = 1_048_576
 FILE_TYPE_BY_KIND: Final = {
     FileKind.FILE: stat.S_IFREG,

@@ -24,8 +24,6 @@ from dray.node.volumes.tree import (
 )
 from dray.volume_archive.writer import ArchiveWriter
 
-__all__ = ["main", "write_archive", "write_manifest"]
-
 
 def write_archive(tree: FileTree, file: IO[bytes]) -> None:
     """Write all files of a tree as an archive."""

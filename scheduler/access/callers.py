@@ -50,7 +50,6 @@ class Authenticator:
         """Use `snapshot` to look up users and CAs.
 
         Args:
-            snapshot: Returns the stored cluster state.
             has_authority: The scheduler presents certificates of the cluster CA. Otherwise any
                 caller that can connect has full access.
             clock: Decides whether a certificate has expired; None: the system's.
@@ -155,7 +154,6 @@ class Authenticator:
 
         Args:
             request: The request, or the first message of a stream.
-            context: The gRPC context.
 
         Raises:
             PermissionDenied: The certificate is no longer accepted.

@@ -31,8 +31,6 @@ from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls
 
-__all__ = ["CertificateIssuer", "cross_sign_cas", "decrypt_ca", "encrypt_ca", "reencrypt_cas"]
-
 _POLL_INTERVAL_S: Final = 0.25  # delay until a new token is accepted
 _IDLE_POLL_INTERVAL_S: Final = 1.0  # delay until an expiry is noticed
 _CLOCK_SKEW_MAX_S: Final = 60.0  # smaller corrections of the clock are ignored
@@ -84,12 +82,8 @@ class _SchedulerCertificate:
     """The scheduler's certificate, and the CAs that it was issued from.
 
     Attributes:
-        record: The cluster's CAs.
         active_cas: The activated CAs, the signing one first.
-        signing_ca: The signing CA.
-        certificate: The scheduler's certificate.
         cross_signatures: Cross-signatures, for peers that trust only an older CA.
-        private_key: The scheduler's private key.
         issued_unix_s: When the certificate was issued.
         renew_at_unix_s: When to renew it.
     """
@@ -118,10 +112,6 @@ class CertificateIssuer:
         """Issue the scheduler's certificate.
 
         Args:
-            scheduler_id: This scheduler.
-            sealer: Decrypts the CA's key.
-            now_unix_s: Returns the wall clock.
-            record: The cluster's CAs.
             life_s: The validity of all certificates that it issues, including its own.
 
         Raises:

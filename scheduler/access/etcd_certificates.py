@@ -48,8 +48,6 @@ from dray.scheduler.store.registration import update_scheduler_record
 from dray.tls import Tls, TlsFiles
 from dray.utils.atomic_files import write_file
 
-__all__ = ["EtcdCertificateSync", "stop_etcd"]
-
 _POLL_INTERVAL_S: Final = 1.0
 _IDLE_POLL_INTERVAL_S: Final = 10.0  # while no rotation is in progress
 _RETRY_INTERVAL_S: Final = 30.0  # after a failure to write the files
@@ -72,12 +70,8 @@ class EtcdCertificateSync:
 
         Args:
             files: The TLS files of this host's etcd, also the scheduler's client certificate.
-            scheduler_id: This scheduler.
-            sealer: Decrypts the CA's key.
-            store: Holds the scheduler records.
             show: Switches the scheduler's etcd clients to new certificates.
             all_answer: Returns whether all etcd servers respond.
-            log: Logs file changes and etcd restarts.
         """
         self._tls_files = files
         self._scheduler_id = scheduler_id

@@ -21,8 +21,6 @@ from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Tx
 from dray.scheduler.store.mirror import StoreCache
 from dray.utils.atomic_files import write_file
 
-__all__ = ["SecretsKeySync"]
-
 _POLL_INTERVAL_S: Final = 0.25  # other schedulers may use a new key this soon
 _IDLE_POLL_INTERVAL_S: Final = 30.0
 _RETRY_INTERVAL_S: Final = 30.0  # after a failure to write the file
@@ -37,10 +35,6 @@ class SecretsKeySync:
         """Start with the sealer's keys, which were read from the key file.
 
         Args:
-            sealer: Gets the keys.
-            path: The file.
-            scheduler_id: This scheduler.
-            store: Where the new keys are.
             log: Gets a line when the file changes, or cannot be written.
         """
         self._sealer = sealer

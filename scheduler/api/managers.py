@@ -17,8 +17,6 @@ from dray.scheduler.access.callers import Authenticator
 from dray.scheduler.api.calls import abort_call
 from dray.tls import Tls, client_channel
 
-__all__ = ["ManagerService", "compare_generations"]
-
 
 class ManagerService(node_pb2_grpc.ManagerServiceServicer):
     """Serves other schedulers."""

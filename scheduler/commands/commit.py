@@ -68,8 +68,6 @@ from dray.scheduler.store.interface import (
 )
 from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["RESPONSE_TTL_S", "CommitLimits", "Committer", "WriteIntent", "WriteOutcome"]
-
 RESPONSE_TTL_S: Final = 3_600  # a response can be found by its request id for at least this long
 _LEASE_REUSE_PERIOD_S: Final = 600.0  # new responses share one lease for this long, to save grants
 _RESPONSE_BYTES_MAX: Final = 60_000  # a longer response is stored without its diffs
@@ -108,7 +106,6 @@ class WriteIntent:
     """The identity of a write, which makes it idempotent.
 
     Attributes:
-        request_id: Its id.
         method: Name of the RPC.
         request_sha256: Digest of the request; reusing the id for another request is refused.
     """
@@ -139,7 +136,6 @@ class WriteOutcome:
 
     Attributes:
         reply: The draft's reply, or that of an earlier call.
-        revision: Store revision of the write.
         is_replayed: Whether an earlier call had carried it out.
     """
 
@@ -183,7 +179,6 @@ class Committer:
         """Commit a write exactly once.
 
         Args:
-            intent: The call.
             draft_of: Makes the write from a snapshot; called again when another write was first.
             is_large: Draft in a thread: the event loop also answers nodes' pings.
 

@@ -16,8 +16,6 @@ from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.interface import Put, Store, Txn
 from dray.views import SecretTime
 
-__all__ = ["ProjectContentStore"]
-
 
 class ProjectContentStore:
     """Reads and stores project configs, secrets and credentials, decrypting on read."""

@@ -10,8 +10,6 @@ from dray.scheduler.store.core.events import EventDraft, event_puts
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Operation, Store
 
-__all__ = ["commit_with_events"]
-
 
 async def commit_with_events(
     store: Store,
@@ -25,12 +23,8 @@ async def commit_with_events(
     """Commit writes and events in batches; a batch that conflicts is dropped.
 
     Args:
-        store: The store.
         snapshot: The state that they were derived from.
         fence: A comparison that holds while this scheduler leads.
-        now_unix_s: Time of the events.
-        operations: The writes.
-        drafts: The events.
         read_keys: Other keys that must not have changed since the snapshot.
 
     Returns:

@@ -49,8 +49,6 @@ from dray.views import (
     RefusalCount,
 )
 
-__all__ = ["DryRunPlanner", "PlanPreview", "truncate_slots"]
-
 
 @dataclass(frozen=True, slots=True)
 class PlanPreview:

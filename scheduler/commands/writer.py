@@ -85,7 +85,6 @@ class Writer:
 
         Args:
             request: The call, with its `write` options.
-            draft_of: Makes the write.
             intent: What makes the call one that may be repeated; None: the request as it is.
             is_large: Draft in a thread: the event loop also answers nodes' pings.
         """

@@ -18,8 +18,6 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey, differing_keys
 
-__all__ = ["AssignmentSender", "Dispatcher"]
-
 _YIELD_INTERVAL_S: Final = 0.005  # time between yields to the event loop
 
 
@@ -46,11 +44,7 @@ class Dispatcher:
         self._last_snapshot: Snapshot | None = None
 
     async def push_missed_assignments(self, snapshot: Snapshot) -> int:
-        """Send every node what it has not been sent yet; return the number of nodes.
-
-        Args:
-            snapshot: What is stored.
-        """
+        """Send every node what it has not been sent yet; return the number of nodes."""
         due = _nodes_with_newer_assignment(snapshot, self._streams.latest_assignments)
         if self._last_snapshot is not None:
             changed = _changed_projects(self._last_snapshot, snapshot)
@@ -71,7 +65,6 @@ class Dispatcher:
         """Send what was just committed, before the mirror has it.
 
         Args:
-            snapshot: What the round was planned from.
             assignments: What was committed, with its mod revision.
             pins: Volumes that were pinned since the snapshot.
             rollouts: What was stored of updates since then.

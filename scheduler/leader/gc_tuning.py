@@ -15,8 +15,6 @@ import gc
 from collections.abc import Callable
 from typing import Any, Final
 
-__all__ = ["tune_gc", "unfreeze_all"]
-
 # Thresholds of the three generations: a full collection after 800,000 new objects takes 0.3 s of
 # processor time at most.
 GC_THRESHOLDS: Final = (20_000, 10, 4)

@@ -16,19 +16,12 @@ from dray.scheduler.state.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus, ServiceScaling, Task
 
-__all__ = ["SchedulerLeadership"]
-
 
 class SchedulerLeadership:
     """The `Leadership` of one scheduler. `begin_term` and `end_term` mark its own terms."""
 
     def __init__(self, mirror: StoreCache, scheduler_id: SchedulerId) -> None:
-        """Start as a scheduler that does not lead.
-
-        Args:
-            mirror: Shows who leads.
-            scheduler_id: This scheduler.
-        """
+        """Start as a scheduler that does not lead."""
         self._mirror = mirror
         self._scheduler_id = scheduler_id
         self._streams: NodeStreams | None = None
@@ -100,7 +93,6 @@ class SchedulerLeadership:
         An argument of None keeps the previous value.
 
         Args:
-            last_round: The round's status.
             pending: Why slots could not be placed.
             notes: What the round skipped or postponed, by subject.
             planned: The store revision that it was planned from.

@@ -83,8 +83,6 @@ from dray.scheduler.store.interface import Committed, Conflict, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus
 
-__all__ = ["DEBOUNCE_S", "FULL_ROUND_INTERVAL_S", "SchedulingLoop"]
-
 DEBOUNCE_S: Final = 0.02  # after a round; changes within this time are planned together
 # The pause also lasts as long as planning took, up to this. Every report would otherwise start the
 # next round at once, and planning would keep the interpreter from the nodes' streams.
@@ -163,18 +161,12 @@ class SchedulingLoop:
         """Store the dependencies; `run` runs the rounds.
 
         Args:
-            term: The leader term.
-            store: The store.
-            mirror: The in-memory copy of the store.
             streams: The node streams, which carry reports and assignments.
             images: Brings the images of successors to their nodes.
             executor: One thread for planning.
-            ids: Generates task ids.
             leader_name: This scheduler's address, as shown in events.
             on_news: Called with None before each round, and with its status after it.
             metrics: Counts rounds, commits and tasks.
-            clock: The clock.
-            log: Logs one line per round.
             rules: The operator's placement rules, or None.
             keys_max: The maximum number of assignments and pins in one transaction.
         """

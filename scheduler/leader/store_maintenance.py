@@ -71,7 +71,6 @@ class GarbageTracker:
         """Return the keys to delete, with the revisions that they must still have.
 
         Args:
-            snapshot: What is stored.
             now_s: Monotonic time.
         """
         before, self._unused_since_by_key = self._unused_since_by_key, {}
@@ -152,7 +151,6 @@ class CompactionSchedule:
         """Return the revision to compact up to now, or None.
 
         Args:
-            revision: The store's.
             size_bytes: Size of the largest server's database.
             now_s: Monotonic time.
         """

@@ -21,8 +21,6 @@ from dray.scheduler.store.core.records import KeyringRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
 
-__all__ = ["RETIREMENT_DELAY_S", "retire_gossip_keys"]
-
 RETIREMENT_DELAY_S: Final = (
     10.0  # the keyring must be unchanged, and nodes connected, for this long
 )

@@ -143,7 +143,6 @@ class ImagePuller:
     """Pulls images the way that a project's tasks do."""
 
     def __init__(self, relays: RelayBroker, read_credentials: CredentialReader) -> None:
-        """Store the dependencies."""
         self._relays = relays
         self._read_credentials = read_credentials
 

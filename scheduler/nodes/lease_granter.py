@@ -100,8 +100,6 @@ class SingletonLeaseGranter:
         """Answer requests until cancelled.
 
         Args:
-            store: The store.
-            fence: Holds while this scheduler leads.
             mirror: Shows whether an upgrade extends the leases; None: none does.
             has_sole_lease: Returns whether it is certain that no other scheduler grants leases.
         """

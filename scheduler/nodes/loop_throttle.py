@@ -11,8 +11,6 @@ import asyncio
 from types import TracebackType
 from typing import Final
 
-__all__ = ["TURNS_PER_ITERATION", "LoopThrottle"]
-
 TURNS_PER_ITERATION: Final = 8  # a node's report of 328 tasks takes about 4 ms
 
 

@@ -18,8 +18,6 @@ from dray.scheduler.store.core.records import MoveRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Store, Txn
 
-__all__ = ["announce_migration"]
-
 _POLL_INTERVAL_S: Final = 0.5
 
 

@@ -37,8 +37,6 @@ from dray.views import (
     UsageHistory,
 )
 
-__all__ = ["RELAYS_MAX", "RELAY_OPEN_TIMEOUT_S", "RELAY_TENANT", "NodeRelay", "NodeRelayBroker"]
-
 RELAYS_MAX: Final = 512  # open at once on this scheduler
 RELAY_OPEN_TIMEOUT_S: Final = 5.0
 # Half of the scheduler's and of a node's; backups and replication need relays too.

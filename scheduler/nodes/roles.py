@@ -27,8 +27,6 @@ from dray.scheduler.store.core.keys import LEADER_KEY, node_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
 
-__all__ = ["MANAGER_ROLE_GRACE_S", "RoleTracker", "scheduler_hosts", "sync_node_roles"]
-
 MANAGER_ROLE_GRACE_S: Final = 3600.0
 """How long a node stays a manager without a scheduler, measured within one leader term.
 
@@ -57,7 +55,6 @@ class RoleTracker:
         read.
 
         Args:
-            snapshot: The store.
             observations: What nodes reported: their addresses.
             now_s: Monotonic time.
         """

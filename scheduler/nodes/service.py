@@ -69,8 +69,6 @@ from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Conflict, Store, Txn
 
-__all__ = ["HELLO_TIMEOUT_S", "NodeService", "SchedulerIdentity"]
-
 HELLO_TIMEOUT_S: Final = 5.0
 WRITE_TIMEOUT_S: Final = 30.0  # a node that does not read for this long is disconnected
 ELECTION_WAIT_TIMEOUT_S: Final = 2.0  # a node waits here this long for the next leader
@@ -121,16 +119,9 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Make the service of a scheduler that does not lead.
 
         Args:
-            identity: This scheduler.
-            store: Holds the registry of nodes.
-            snapshot: Returns the mirror's snapshot.
             wait_revision: Waits until the mirror has reached a revision.
-            leadership: Names the leader.
             read_content: Reads configs, secrets and credentials.
             note_leader: Called with what nodes found about the leader's host.
-            random_bits: Source of relays' ids.
-            clock: The clocks.
-            log: The log.
         """
         self._identity = identity
         self._store = store
@@ -162,7 +153,6 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Register all RPCs with a server that is not started yet.
 
         Args:
-            server: The server.
             callers: Authenticates callers; None: every caller is trusted.
         """
         self._authenticator = callers

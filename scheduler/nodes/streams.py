@@ -62,8 +62,6 @@ from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.scheduler.state.core.warnings import describe_disconnected_node
 
-__all__ = ["PENDING_CHANGES_MAX", "NodeConnection", "NodeStreams"]
-
 TICK_PAUSE_FACTOR: Final = 4.0  # pause this many times as long as a tick takes, for large clusters
 TICK_INTERVAL_MAX_S: Final = 0.3
 IDLE_TICK_INTERVAL_S: Final = (
@@ -147,8 +145,6 @@ class NodeStreams:
         """Begin a term without streams.
 
         Args:
-            epoch: The term.
-            clock: Its clocks.
             log: Gets a line for each change of a node's condition.
             registered: Returns the ids of all registered nodes.
             expected: Nodes that were not down when the term began.
@@ -242,7 +238,6 @@ class NodeStreams:
 
         Args:
             node_id: The node id that the caller claims.
-            boot_id: The caller's boot id.
             address: The IP address that it calls from.
 
         Returns:

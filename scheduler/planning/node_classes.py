@@ -14,8 +14,6 @@ from dray.model import ResourceReservations, StringMap
 from dray.scheduler.planning.placement import NodeClass
 from dray.units import parse_bytes, parse_cpus
 
-__all__ = ["parse_node_classes"]
-
 OVERCOMMIT_PERCENT_MIN: Final = 100
 OVERCOMMIT_PERCENT_MAX: Final = 1000
 """Overcommitting more than tenfold is probably a typo."""

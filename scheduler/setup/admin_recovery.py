@@ -16,8 +16,6 @@ from dray.scheduler.store.core.records import AuthorityRecord, TokenRecord
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Store, Txn
 from dray.views import Role, User
 
-__all__ = ["store_recovery_token"]
-
 
 async def store_recovery_token(
     store: Store, *, admin: str, manager: str, now_unix_s: float
@@ -25,10 +23,8 @@ async def store_recovery_token(
     """Store a token for one login as an admin, regardless of the limits on tokens and users.
 
     Args:
-        store: The cluster's store.
         admin: The user to log in as. If that is no admin, another user is added.
         manager: This host's name, for the audit trail.
-        now_unix_s: Wall clock.
 
     Raises:
         FailedPrecondition: The store has no cluster with a CA.

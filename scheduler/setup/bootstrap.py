@@ -31,15 +31,6 @@ from dray.scheduler.store.interface import Committed, Compare, CompareField, Put
 from dray.tls import Tls
 from dray.views import Role, User
 
-__all__ = [
-    "BootstrapRecords",
-    "BootstrappedCluster",
-    "bootstrap_cluster",
-    "bootstrap_in_store",
-    "read_bootstrapped_cluster",
-    "write_bootstrap_records",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class BootstrappedCluster:
@@ -54,7 +45,6 @@ class BootstrapRecords:
     """The initial records of a cluster with its own CA.
 
     Attributes:
-        cluster: The cluster record.
         keyring: The gossip keys.
         authority: The CA for nodes and users.
         etcd_ca: The CA for etcd members.
@@ -85,13 +75,10 @@ async def bootstrap_cluster(
 
     Args:
         address: The local etcd.
-        tls: Client TLS configuration for it.
         secrets_key: Encrypts the private keys of the CAs.
         store_authority: The CA for etcd members.
         admin: Name of the first user.
-        ranges: The cluster's IP ranges.
         is_encrypted: Whether its nodes encrypt the traffic between containers.
-        now_unix_s: Wall clock.
 
     Raises:
         InvalidRequest: A range is invalid.

@@ -73,16 +73,6 @@ from dray.tls import Tls, TlsFiles, read_authority
 from dray.utils.polling import poll
 from dray.views import JoinToken, TokenKind
 
-__all__ = [
-    "MigrationStores",
-    "MigrationTarget",
-    "close_old_store",
-    "copy_records",
-    "migrate_between_stores",
-    "migrate_cluster",
-    "reopen_old_store",
-]
-
 REJOIN_TOKEN_TTL_S: Final = 3_600.0  # long enough for a node that is rebooting
 ANNOUNCE_TIMEOUT_S: Final = 60.0  # after an interrupted attempt, schedulers must start first
 SCHEDULER_EXIT_TIMEOUT_S: Final = 30.0  # long enough for a killed scheduler's lease to expire
@@ -108,7 +98,6 @@ class MigrationTarget:
 
     Attributes:
         etcd_address: Address of the new etcd.
-        tls: Client TLS configuration for it.
         scheduler_address: Address of the new scheduler.
         secrets_key: Encrypts secrets and the private keys of the CAs.
         etcd_ca: The CA for the new etcd's members.

@@ -113,10 +113,6 @@ def build_cluster_records(
     """Return a new cluster and its first gossip key.
 
     Args:
-        ranges: The requested ranges.
-        ids: Makes the cluster's id.
-        random_bytes: Makes the key.
-        now_unix_s: Wall clock.
         is_encrypted: Whether its nodes encrypt the traffic between containers from the start.
 
     Raises:
@@ -233,7 +229,6 @@ async def increment_generation(store: Store, above: int = 0) -> ClusterRecord:
     revisions than the store has now, follow the next leader again.
 
     Args:
-        store: The store.
         above: The highest generation that anybody is known to have seen: of a backup that is
             restored a second time, the next one has been there already.
 

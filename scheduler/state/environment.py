@@ -24,14 +24,6 @@ from dray.scheduler.store.interface import Store, StoreStatus
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import ResponseHeader
 
-__all__ = [
-    "WARNINGS_MAX",
-    "HandlerResult",
-    "SchedulerEnvironment",
-    "StateProvider",
-    "response_header",
-]
-
 WARNINGS_MAX: Final = 100
 _NODES_PER_YIELD: Final = 20  # of 330 tasks each: 10 ms
 _INLINE_TASKS_MAX: Final = 10_000  # counting them takes 10 ms
@@ -43,13 +35,10 @@ class SchedulerEnvironment:
     """The dependencies of one scheduler's handlers and loops.
 
     Attributes:
-        scheduler_id: This scheduler.
         version: Its version of dray.
         store: Receives writes.
-        mirror: The in-memory copy of the store.
         leadership: The current leader, and its in-memory state if it is this scheduler.
         relays: Opens streams to nodes.
-        clock: The clock.
         log: Logs one line per call.
         ids: Generates ids for the tasks of previews.
         random_bytes: Generates salts and keys.

@@ -20,8 +20,6 @@ from dray.names import SchedulerId
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.environment import StateProvider
 
-__all__ = ["CACHED_LISTS_MAX", "LIST_TTL_S", "Page", "Paginator"]
-
 PAGE_BYTES_MAX: Final = 3_145_728  # of large items; a message has 4 MiB
 CACHED_LISTS_MAX: Final = 64  # the oldest is evicted
 LIST_TTL_S: Final = 60.0
@@ -43,7 +41,6 @@ class Paginator:
     """The lists of this scheduler that are being read page by page."""
 
     def __init__(self, scheduler_id: SchedulerId, states: StateProvider, clock: Clock) -> None:
-        """Store the dependencies."""
         self._scheduler_id = scheduler_id
         self._states = states
         self._clock = clock

@@ -25,31 +25,6 @@ from typing import Final, NewType, Protocol, TypeAlias
 from dray.errors import DrayError, ErrorCode
 from dray.model import StoreRevision
 
-__all__ = [
-    "KEY_BYTES_MAX",
-    "TXN_BYTES_MAX",
-    "TXN_KEYS_MAX",
-    "Change",
-    "Committed",
-    "Compacted",
-    "Compare",
-    "CompareField",
-    "Conflict",
-    "Delete",
-    "GetResult",
-    "Item",
-    "LeaseId",
-    "LeaseLost",
-    "ListResult",
-    "Operation",
-    "Put",
-    "RevisionChanges",
-    "Store",
-    "StoreMember",
-    "StoreStatus",
-    "Txn",
-]
-
 LeaseId = NewType("LeaseId", int)
 
 TXN_KEYS_MAX: Final = 127  # etcd takes 128 operations and 128 compares; one compare is the fence
@@ -63,7 +38,6 @@ class Item:
 
     Attributes:
         key: The key, "/dray/v1/…".
-        value: Its bytes.
         create_revision: Revision at which the key was created.
         mod_revision: Revision of its last write.
         lease: The lease that it is attached to; 0: none.
@@ -210,7 +184,6 @@ class StoreMember:
     """One server of the store.
 
     Attributes:
-        address: Its address.
         healthy: Whether it answered.
         is_leader: Whether it leads the store.
         version: Its version; empty when it did not answer.
@@ -294,7 +267,6 @@ class Store(Protocol):
         """Follow all changes below `prefix` that come after a revision.
 
         Args:
-            prefix: Keys that start with it.
             after: Changes of this and earlier revisions are not delivered; `ListResult.revision`
                 fits exactly.
 

@@ -28,8 +28,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.tables import DecodedChange, StoreTables, decode_change
 from dray.scheduler.store.interface import Change, Compacted, RevisionChanges, Store
 
-__all__ = ["NO_CLUSTER_HINT", "StoreCache"]
-
 NO_CLUSTER_HINT: Final = (
     "create it with `dray init`, once, with the same --etcd; if that was done, the "
     "URLs belong to different etcd clusters: see `etcdctl member list`"
@@ -52,10 +50,7 @@ class StoreCache:
         """Create a mirror; it is empty until `run` has listed the store.
 
         Args:
-            store: The store.
             clock: Measures how long decoding takes, and waits.
-            rng: Draws the jitter of pauses.
-            log: Gets a line for every listing.
         """
         self._store = store
         self._clock = clock
@@ -105,8 +100,6 @@ class StoreCache:
 
         Args:
             seen: `revision` before the last poll.
-            clock: The loop's.
-            least_s: Shortest pause.
             most_s: Longest pause, for what depends on the time.
         """
         started_s = clock.monotonic_s()
@@ -137,7 +130,6 @@ class StoreCache:
         """Announce an assignment that is about to be written, so that it need not be decoded again.
 
         Args:
-            key: The key.
             value: Its bytes; if the watch delivers different ones, they are decoded as usual.
             assignment: What they hold; its mod revision is ignored.
         """

@@ -11,8 +11,6 @@ from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Compare, CompareField, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["update_scheduler_record"]
-
 
 async def update_scheduler_record(
     store: Store,

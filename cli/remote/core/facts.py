@@ -13,17 +13,6 @@ from dray.machine.core.firewall_rules import FIREWALL_TOOLS
 from dray.machine.core.packages import DEBIAN_PACKAGES_BY_PROGRAM, find_distribution
 from dray.names import dns_label
 
-__all__ = [
-    "PROGRAMS",
-    "RemoteFacts",
-    "find_conflicts",
-    "find_duplicates",
-    "find_problems",
-    "list_install_arguments",
-    "parse_fact_lines",
-    "parse_facts",
-]
-
 PROGRAMS: Final = ("dockerd", *DEBIAN_PACKAGES_BY_PROGRAM, "wg", "wireguard-go", "tar", "zstd")
 """What a host needs besides the bundle; wireguard-go only if its kernel lacks WireGuard."""
 FREE_BYTES_MIN: Final = 2 * 10**9  # Docker's packages, and the bundle packed, unpacked and copied
@@ -53,7 +42,6 @@ class RemoteFacts:
         has_web_server: A program listens on port 80 or 443.
         files: Which of dray's and systemd's files exist.
         unfinished_command: "dray init" or "dray join", if one has begun and not finished.
-        node_id: Its node's id.
         cluster_id: The cluster that has admitted that node.
         is_login_pending: `dray init HOST` has created its cluster, but has not logged in.
     """
@@ -196,11 +184,9 @@ def find_conflicts(
     """Yield the flags that ask an existing node for something else than it has.
 
     Args:
-        node_name: Its name.
         node_address: Its advertised address; empty if that can still be chosen.
         name: `--name`, or empty.
         address: `--advertise`, or empty.
-        is_behind_nat: `--behind-nat`.
     """
     rejoin = "or run `dray leave` there first"
     if name not in ("", node_name):
@@ -218,7 +204,6 @@ def find_duplicates(
 
     Args:
         hosts: The facts and the node name of each ssh destination.
-        node_ids_by_name: The cluster's nodes.
     """
     by_boot_id: dict[str, str] = {}
     by_name: dict[str, str] = {}

@@ -11,16 +11,6 @@ from typing import Final
 from dray.cluster import ports
 from dray.cluster.mesh import is_mesh_address
 
-__all__ = [
-    "ANYONE",
-    "NAT_RULES",
-    "NODE_PORTS",
-    "Rule",
-    "list_own_rules",
-    "list_peer_rules",
-    "render_rules",
-]
-
 ANYONE: Final = "any"
 _WIREGUARD: Final = f"{ports.WIREGUARD_PORTS[0]}:{ports.WIREGUARD_PORTS[-1]}"
 # The same for workers and managers, so that a promotion needs no new rules.

@@ -8,8 +8,6 @@ from typing import Final
 
 from dray.cli.remote.core.facts import PROGRAMS, list_install_arguments
 
-__all__ = ["render_user_data"]
-
 _SCRIPT_FILE: Final = "/run/dray-join.sh"  # in memory: it contains the token
 _OS_IDS: Final = ("amzn", "rhel", "debian", "fedora")  # the first two are also "like" fedora
 _INDENT: Final = " " * 6
@@ -23,8 +21,6 @@ def render_user_data(
     Args:
         steps: The text of host.sh.
         url: Where the host downloads the bundle.
-        sha256: The bundle's checksum.
-        token: The join token.
         join_arguments: The other arguments of `dray join`.
     """
     installs = (

@@ -65,7 +65,6 @@ class StackFiles:
     """A stack as files.
 
     Attributes:
-        compose_file: The Compose file.
         config_contents_by_path: Contents of the files beside it, by path.
     """
 
@@ -88,9 +87,6 @@ def generate_stack_files(
     """Generate a stack's files.
 
     Args:
-        stack: The stack.
-        listing: The Swarm's objects.
-        machines: The Swarm's nodes.
         ended: The stack's services that have completed.
         strangers: The names of dray nodes that are not in the Swarm.
 

@@ -11,15 +11,6 @@ from dray.cli.swarm.core.snapshot import SwarmSnapshot, get_node_host_name, is_n
 from dray.docker_api.core.values import Json, get_object, get_objects, get_string, get_string_map
 from dray.model import is_everywhere
 
-__all__ = [
-    "ServiceData",
-    "build_data_constraints",
-    "find_down_nodes_with_tasks",
-    "find_service_data",
-    "is_global_service",
-    "list_active_tasks",
-]
-
 _ACTIVE_TASK_STATES: Final = frozenset(
     {
         "new", "pending", "assigned", "accepted", "preparing", "ready", "starting", "running",

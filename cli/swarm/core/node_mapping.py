@@ -12,8 +12,6 @@ from dray.model import Availability
 from dray.names import dns_label
 from dray.views import Node
 
-__all__ = ["SwarmNode", "match_nodes", "translate_constraints"]
-
 _CONSTRAINT_OPERATORS: Final = ("==", "!=")
 
 
@@ -22,8 +20,6 @@ class SwarmNode:
     """A Swarm node and its counterpart in dray.
 
     Attributes:
-        swarm_id: Its id in the Swarm.
-        host_name: Its name in the Swarm.
         name: Its name in dray, or the one that it would get if it has not joined.
         role: "manager" or "worker", in the Swarm.
         is_joined: Whether it is a node of dray's cluster.
@@ -47,7 +43,6 @@ def match_nodes(nodes: Iterable[Json], known: Iterable[Node]) -> tuple[SwarmNode
 
     Args:
         nodes: As its API lists them.
-        known: Those of dray's cluster.
     """
     by_name = {node.record.name: node for node in known}
     by_address = {node.info.advertise_address: node for node in by_name.values() if node.info}

@@ -37,9 +37,7 @@ class ServiceMigration:
 
     Attributes:
         name: Its name in the file.
-        swarm_id: Its id in the Swarm.
         replicas: Its replicas, or "global".
-        strategy: The strategy.
         strategy_reason: Why it cannot run on both sides at once; empty if it can.
         data_nodes: The nodes that its data ties it to.
         ports: Its published ports, such as "80/tcp".
@@ -61,8 +59,6 @@ class StackMigration:
     Attributes:
         stack: Its name in the Swarm; empty for the services without a stack.
         project: Its name in dray.
-        file: Its Compose file.
-        services: Its services.
         secrets: The full names of the secrets that it needs.
         notes: Differences from its behaviour in the Swarm.
         problems: What blocks its migration.
@@ -82,7 +78,6 @@ class MigrationPlan:
     """The migration plan for a Swarm.
 
     Attributes:
-        swarm_nodes: Its nodes.
         steps: Stacks one after the other; those that share networks are one step.
     """
 
@@ -292,9 +287,6 @@ def plan_migration(
     """Return the migration plan.
 
     Args:
-        listing: What the Swarm has.
-        stacks: Its stacks.
-        machines: Its nodes.
         written: Their files by project.
     """
     names = {machine.swarm_id: machine.name for machine in machines}

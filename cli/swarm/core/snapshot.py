@@ -9,16 +9,6 @@ from dray.compose.canonical.implied import normalise_project_name
 from dray.docker_api.core.names import STACK_LABEL, STANDALONE_SERVICES_PROJECT
 from dray.docker_api.core.values import Json, get_object, get_string, get_string_map
 
-__all__ = [
-    "Stack",
-    "SwarmSnapshot",
-    "get_labels",
-    "get_node_host_name",
-    "get_stack_name",
-    "group_into_stacks",
-    "is_node_down",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class SwarmSnapshot:
@@ -27,7 +17,6 @@ class SwarmSnapshot:
     Attributes:
         services: The services, with the specs from before any was stopped for the migration.
         tasks: Their tasks, including finished ones that the Swarm still lists.
-        nodes: The nodes.
         networks: The networks that services use, including predefined ones such as `host`.
         configs: The configs, with their data.
         secrets: The secrets; the API never returns their data.

@@ -8,8 +8,6 @@ from typing import Final
 
 from dray.docker_api.core.values import Json, get_object, get_string_map
 
-__all__ = ["build_suspended_spec", "get_saved_data_nodes", "is_suspended", "restore_original_spec"]
-
 _ORIGINAL_SPEC_LABEL: Final = "dray.import.before"
 """Holds the original spec as JSON: the command may be interrupted and retried elsewhere."""
 

@@ -20,31 +20,6 @@ from dray.model import Availability, ServiceKey
 if TYPE_CHECKING:
     from dray.views import PlannedAction, Service, ServiceChange
 
-__all__ = [
-    "ClusterChange",
-    "Confirmation",
-    "PromoteService",
-    "RemoveImages",
-    "RemoveServices",
-    "RemoveVolumes",
-    "RestartServices",
-    "RevertService",
-    "RunJob",
-    "ScaleServices",
-    "SetAvailability",
-    "StartServices",
-    "availability_confirmation",
-    "describe_planned_actions",
-    "promote_confirmation",
-    "remove_images_confirmation",
-    "remove_services_confirmation",
-    "remove_volumes_confirmation",
-    "restart_confirmation",
-    "revert_confirmation",
-    "run_job_confirmation",
-    "scale_confirmation",
-    "start_confirmation",
-]
 
 ACTIONS_SHOWN_MAX = 8
 TITLE_NAMES_MAX = 3
@@ -95,7 +70,6 @@ class StartServices:
     """Give stopped services the replicas that they had before.
 
     Attributes:
-        project: Their project.
         services: Their names.
         replicas: So many, service by service; empty: it has not been asked yet.
     """
@@ -349,8 +323,6 @@ def availability_confirmation(
     """Return the confirmation for draining, pausing or activating nodes.
 
     Args:
-        change: What is wanted.
-        actions: What the leader would do.
         stays: Of a drain: which tasks could not move, a sentence a node.
     """
     verb, meaning = _VERB_AND_EFFECT_BY_AVAILABILITY[change.availability]

@@ -14,7 +14,6 @@ from dray.cli.ui.core.usage import node_key, service_key, task_key
 if TYPE_CHECKING:
     from dray.views import Node, ObjectChange, Project, Service, Task, WatchResponse
 
-__all__ = ["ClusterObjects", "ClusterState"]
 
 STALE_STATE_TTL_S: Final = 60.0  # how long stale states are shown without a leader
 OUTAGE_GRACE_S: Final = 0.5  # a connection that is back sooner is not mentioned

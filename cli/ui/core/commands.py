@@ -13,17 +13,6 @@ from dray.cli.ui.core.spans import Tone
 from dray.cli.ui.core.state import Command, Prompt, SessionState
 from dray.model import Availability
 
-__all__ = [
-    "COMMANDS",
-    "COMMAND_GROUPS",
-    "find_commands",
-    "help_lines",
-    "is_available_on",
-    "key_display_name",
-    "run_command",
-    "run_command_line",
-]
-
 _DRAIN, _PAUSE, _ACTIVE = Availability.DRAIN, Availability.PAUSE, Availability.ACTIVE
 _LIST_PAGES: Final = frozenset(PageKind) - TEXT_PAGES - {PageKind.GRAPHS}
 _TASK_PAGES: Final = frozenset({PageKind.TASKS, PageKind.USE})

@@ -35,7 +35,6 @@ from dray.views import Job, Node, Problem, Project, Service, SlotState, StorageA
 if TYPE_CHECKING:
     from dray.cli.ui.core.cluster import ClusterObjects
 
-__all__ = ["copyable_values", "detail_lines", "details_title"]
 
 GRAPH_WIDTH_MAX = 60  # columns: five minutes
 _LABEL_WIDTH = 8
@@ -67,12 +66,8 @@ def detail_lines(
     """Return the details of an entry as lines of at most `width` columns.
 
     Args:
-        entry: The entry.
-        kind: Its page.
         objects: What the cluster has.
         history: What was used lately.
-        titles: Headings of the page.
-        width: Columns.
         now_s: The wall clock.
     """
     value: Any = entry.value

@@ -9,17 +9,6 @@ if TYPE_CHECKING:
     from dray.cli.ui.core.changes import ClusterChange, Confirmation
     from dray.views import TaskTarget
 
-__all__ = [
-    "ApplyChange",
-    "CopyToClipboard",
-    "Effect",
-    "OpenShell",
-    "PreviewChange",
-    "Quit",
-    "RunDrayCommand",
-    "SaveToFile",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Quit:

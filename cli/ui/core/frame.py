@@ -28,8 +28,6 @@ from dray.cli.ui.core.spans import (
 from dray.cli.ui.core.state import Command, Prompt
 from dray.cli.views.text import format_cpu_millis, format_size, pluralize
 
-__all__ = ["render_frame"]
-
 TERMINAL_WIDTH_FOR_SIDE_PANE_MIN: Final = (
     150  # from this width, details are beside the list, not below it
 )
@@ -65,7 +63,6 @@ def render_frame(session: Session, width: int, height: int, now_s: float) -> lis
 
     Args:
         session: The UI state; its page's height is updated.
-        width: The terminal's width.
         height: The terminal's height, and the number of lines returned.
         now_s: The wall clock.
     """

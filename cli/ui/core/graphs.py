@@ -14,14 +14,6 @@ from dray.cli.views.text import format_size
 if TYPE_CHECKING:
     from dray.views import UsageHistory, UsageSeries
 
-__all__ = [
-    "HISTORY_MINUTES",
-    "METRICS",
-    "GraphPage",
-    "draw_bar_chart",
-    "graph_lines",
-    "total_usage",
-]
 
 HISTORY_MINUTES: Final = 60
 _BAR_CHARACTERS: Final = " ▁▂▃▄▅▆▇█"

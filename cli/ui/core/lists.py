@@ -32,25 +32,6 @@ if TYPE_CHECKING:
     from dray.model import ProjectSpec
     from dray.views import Node, Service, SlotStateCount, Task
 
-__all__ = [
-    "COLUMNS_BY_PAGE",
-    "ON_DEMAND_PAGES",
-    "Column",
-    "ListRow",
-    "image_entries",
-    "is_healthy",
-    "matches_filter",
-    "node_tone",
-    "page_entries",
-    "secrets_table",
-    "state_tone",
-    "summarize_service_state",
-    "summarize_slot_states",
-    "table_columns",
-    "task_matches_page",
-    "task_tone",
-    "volume_entries",
-]
 
 NODE_NAMES_SHOWN_MAX: Final = 3  # of nodes in one cell
 _DIGITS_PATTERN: Final = re.compile(r"(\d{1,99})")  # Python refuses numbers of thousands of digits

@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["TABS", "TEXT_PAGES", "PageKind", "PageLocation"]
-
 
 class PageKind(enum.Enum):
     """The type of a page; the value is its name."""

@@ -25,7 +25,6 @@ from dray.cli.views.tables import Table
 if TYPE_CHECKING:
     from dray.cli.ui.core.cluster import ClusterObjects
 
-__all__ = ["ListPage", "Page", "TextLine", "TextPage"]
 
 PAGE_LINES_MAX: Final = 20_000  # lines of one page; the oldest go first
 PAGE_BYTES_MAX: Final = 8 * 1024**2  # of all lines; a single one may have 64 KiB

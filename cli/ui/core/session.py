@@ -17,8 +17,6 @@ from dray.cli.ui.core.pages import ListPage
 from dray.cli.ui.core.spans import Line, display_width, strip_control_characters
 from dray.cli.ui.core.state import Prompt, SessionState
 
-__all__ = ["Session"]
-
 PROMPT_LENGTH_MAX = 200  # characters
 
 
@@ -56,8 +54,6 @@ class Session(SessionState):
         """Select a row, open it on a double click, or run the command under the pointer.
 
         Args:
-            line: The line that was clicked.
-            column: Where in it.
             is_double: It is the second click in a row.
         """
         self.input_event_count += 1

@@ -9,21 +9,6 @@ from typing import Final, NamedTuple
 
 from rich.cells import cell_len, chop_cells, set_cell_size
 
-__all__ = [
-    "TONE_STYLES",
-    "Line",
-    "Span",
-    "Tone",
-    "display_width",
-    "pad_or_truncate",
-    "single_span_line",
-    "strip_control_characters",
-    "to_ansi",
-    "truncate",
-    "wrap_at_width",
-    "wrap_words",
-]
-
 _ESCAPE_SEQUENCE_PATTERN: Final = re.compile(
     r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*(?:\x07|\x1b\\)?|[ -/]*[0-~])?"
 )

@@ -20,8 +20,6 @@ from dray.views import Service, Task
 if TYPE_CHECKING:
     from dray.cli.ui.core.changes import Confirmation
 
-__all__ = ["Command", "Explanation", "Prompt", "SessionState"]
-
 
 def _empty_default_text(_session: SessionState) -> str:
     return ""
@@ -32,7 +30,6 @@ class Command:
     """A TUI command, run by a key or by its name after a colon.
 
     Attributes:
-        name: Its name.
         keys: Its space-separated keys, as `Session.handle_key` takes them.
         description: Its description in the help.
         handler: The handler, which also gets the typed argument.
@@ -59,7 +56,6 @@ class Prompt:
     """The input line for a command's argument.
 
     Attributes:
-        command: The command.
         text: The text so far.
         is_default_text: The text is a default, which the first typed character replaces.
     """
@@ -139,7 +135,6 @@ class SessionState:
         """Show a confirmation, unless keys were pressed since: the next might be a stray "y".
 
         Args:
-            question: The confirmation.
             presses: The key count when the change was requested.
         """
         if self.input_event_count == presses:

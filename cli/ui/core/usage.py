@@ -9,16 +9,6 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 if TYPE_CHECKING:
     from dray.views import Node, Task
 
-__all__ = [
-    "SAMPLE_INTERVAL_S",
-    "Usage",
-    "UsageSamples",
-    "current_usage",
-    "node_key",
-    "service_key",
-    "sparkline",
-    "task_key",
-]
 
 Usage: TypeAlias = tuple[int, int]
 """Thousandths of a CPU, and bytes of memory."""

@@ -12,15 +12,6 @@ from dray.model import ClusterRecord
 from dray.names import NodeId
 from dray.views import Node
 
-__all__ = [
-    "FALLBACK_API_VERSION",
-    "VERSION_WITHOUT_ENGINE",
-    "add_dray_component",
-    "build_swarm_info",
-    "build_swarm_inspect_response",
-    "build_unreachable_swarm_info",
-]
-
 FALLBACK_API_VERSION: Final = "1.52"
 """The newest API version that is advertised when no engine is there to report its own."""
 
@@ -52,8 +43,6 @@ def build_swarm_info(
     """Return the `Swarm` section of `/info`.
 
     Args:
-        cluster: The cluster.
-        nodes: Its nodes.
         managers: The nodes that run a scheduler.
         here: The local node's name, if this host is a node.
     """

@@ -87,7 +87,6 @@ def build_node_entries(found: Iterable[Node], managers: Mapping[NodeId, bool]) -
     """Return nodes.
 
     Args:
-        found: The nodes.
         managers: Those that run a scheduler, and whether it leads.
     """
     return [_build_node_entry(node, managers.get(node.record.node_id)) for node in found]
@@ -161,8 +160,6 @@ def build_network_entries(
     """Return the networks that projects define.
 
     Args:
-        projects: All projects.
-        cluster: Supplies the address range.
         used: The full names of the networks that have services attached.
     """
     entries = []

@@ -18,14 +18,6 @@ from dray.model import (
     Security,
 )
 
-__all__ = [
-    "CONTAINER_FIELD_GETTERS",
-    "format_config_target",
-    "format_secret_target",
-    "normalize_capabilities",
-    "normalize_capability",
-]
-
 _SECRETS_DIRECTORY: Final = "/run/secrets/"
 _BIND_OPTION_BY_RECURSIVE_MODE: Final = {
     "disabled": "NonRecursive",

@@ -10,14 +10,6 @@ from urllib.parse import quote_plus
 
 from dray.views import LogLine, LogStream
 
-__all__ = [
-    "SYSTEM_ERROR_STREAM_TYPE",
-    "LogFormat",
-    "encode_frame",
-    "encode_log_line",
-    "extract_stdout",
-]
-
 SYSTEM_ERROR_STREAM_TYPE: Final = 3
 """The stream type of frames that report an error; clients fail when they get one."""
 
@@ -49,10 +41,7 @@ def encode_log_line(line: LogLine, how: LogFormat, node: str, service: str) -> b
     """Encode one log line as a frame; empty if its stream was not requested.
 
     Args:
-        line: The line.
-        how: The request's options.
         node: The id of the node that ran the task.
-        service: The service's id.
     """
     stream_type = _STREAM_TYPES[line.stream or LogStream.STDOUT]
     if not (how.stdout if stream_type == 1 else how.stderr):

@@ -26,8 +26,6 @@ from dray.model import (
     UpdatePolicy,
 )
 
-__all__ = ["SERVICE_FIELD_GETTERS", "ports_to_json", "service_spec_to_json"]
-
 _FieldGetter: TypeAlias = Callable[[ServiceSpec, ProjectResources], Any]
 _RESTART_CONDITION_NAMES: Final = {
     RestartCondition.ANY: "any",

@@ -56,9 +56,7 @@ def build_service_entries(
     """Return services.
 
     Args:
-        found: The services.
         names_of: Returns what the services of a project refer to.
-        cluster: Whose ranges their addresses are from.
         with_status: Also how many tasks run.
     """
     return [

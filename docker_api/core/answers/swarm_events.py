@@ -10,8 +10,6 @@ from dray.docker_api.core.names import swarm_service_id, swarm_service_name
 from dray.docker_api.core.values import Json
 from dray.model import Event, EventKind
 
-__all__ = ["event_to_json", "matches_filters", "wants_engine_events", "wants_swarm_events"]
-
 _EVENT_TYPE_BY_KIND: Final = {EventKind.SERVICE: "service", EventKind.NODE: "node"}
 _ACTION_BY_REASON: Final = {
     "service created": "create",
@@ -25,12 +23,7 @@ _NAME_FILTERS: Final = _SWARM_EVENT_TYPES | {"container", "daemon", "network", "
 
 
 def event_to_json(event: Event, node_ids: Mapping[str, str]) -> Json | None:
-    """Return an event, or None if Docker has none of this kind.
-
-    Args:
-        event: The event.
-        node_ids: Ids of nodes by name.
-    """
+    """Return an event, or None if Docker has none of this kind."""
     kind = _EVENT_TYPE_BY_KIND.get(event.kind)
     if kind is None:
         return None

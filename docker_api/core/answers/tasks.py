@@ -32,12 +32,6 @@ from dray.model import (
 )
 from dray.views import SlotState, Task
 
-__all__ = [
-    "TaskRevisionContext",
-    "build_task_entry",
-    "with_unreachable_fallback",
-]
-
 _SWARM_STATE_BY_ATTEMPT_STATE: Final = {
     AttemptState.PENDING: "accepted",
     AttemptState.PULLING: "preparing",
@@ -69,10 +63,7 @@ class TaskRevisionContext:
     """The service data that is needed to describe a task.
 
     Attributes:
-        latest_revision: The service's latest revision.
         task_revision: The revision that the task runs.
-        project_names: The project's resource names.
-        cluster: Supplies the address range.
         task_template: The API's `TaskTemplate`, shared by the tasks of one revision.
     """
 

@@ -122,7 +122,6 @@ def read_project(
 
     Args:
         request: What to load, and how.
-        files: Where files are read.
         resolver: Decrypts SOPS files and runs the commands of secrets; None: both are refused.
     """
     session = LoadSession(request, files, resolver)

@@ -42,7 +42,6 @@ def read_configs_and_secrets(
     """Return the contents of configs and secrets, skipping missing or oversized files.
 
     Args:
-        session: The load.
         config: The canonical config.
         directory: Where commands run.
         inactive: Entries that only services of inactive profiles mount. They need no key and no

@@ -9,8 +9,6 @@ from typing import Any, Final
 
 from dray.compose.parse.tree import MarkedDict, MarkedList, with_marks
 
-__all__ = ["fill_implied_values", "normalise_project_name"]
-
 _NAMESPACE_KEYS: Final = ("network_mode", "ipc", "pid", "uts", "cgroup")
 _SERVICE_PREFIX: Final = "service:"
 _NAMED_SECTIONS: Final = ("networks", "volumes", "configs", "secrets")

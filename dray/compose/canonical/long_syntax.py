@@ -19,8 +19,6 @@ from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, wi
 from dray.compose.session import LoadSession
 from dray.compose.types import KeyPath
 
-__all__ = ["expand_service_syntax", "expand_short_syntax", "fill_defaults"]
-
 SERVICE_PORTS_MAX: Final = 10_000  # ports of one service, with its ranges written out
 _BUDGET_VALUES_PER_PORT: Final = (
     3  # values that a port of a range counts as: 65,535 ports fit a project

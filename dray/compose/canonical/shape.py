@@ -21,8 +21,6 @@ from dray.compose.types import KeyPath
 from dray.errors import DrayError
 from dray.units import parse_bytes, parse_duration
 
-__all__ = ["convert_to_canonical_types", "format_go_duration", "json_view", "yaml_view"]
-
 _Converter: TypeAlias = Callable[[Any], Any]
 _OMIT: Final = object()
 

@@ -11,8 +11,6 @@ from dray.compose.canonical.shape import yaml_view
 from dray.compose.parse.scalars import parse_plain_scalar
 from dray.utils.terminal_text import has_controls
 
-__all__ = ["dump_config_yaml", "escape_dollars"]
-
 _BaseDumper: Any = getattr(yaml, "CSafeDumper", yaml.SafeDumper)
 _LINE_WIDTH_MAX = 4096  # characters: no value is folded
 

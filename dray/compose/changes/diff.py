@@ -34,17 +34,6 @@ from dray.model import (
 from dray.model.container import SIMPLE_KEYS
 from dray.units import format_bytes, format_cpus, format_duration
 
-__all__ = [
-    "Change",
-    "ProjectDiff",
-    "ServiceDiff",
-    "ServiceEffect",
-    "compose_path_of",
-    "diff_backups",
-    "diff_projects",
-    "diff_replication",
-]
-
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
 _DIFF_CONTEXT_CHARACTERS: Final = 20  # characters before the first difference of long values
 
@@ -372,8 +361,6 @@ def _diff_values(
     """Yield the model field and the change of every value that differs below two values.
 
     Args:
-        old: The value before.
-        new: The value after.
         field: Where they are in the model.
         words: Translates a model field path to a Compose path.
     """

@@ -12,8 +12,6 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["CHANGE_RULES_BY_PATH", "ChangeRule", "TaskImpact", "find_change_rule"]
-
 
 class TaskImpact(enum.Enum):
     """What happens to running tasks when a value changes."""

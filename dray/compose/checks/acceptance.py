@@ -153,7 +153,6 @@ def find_contradictions(
     """Yield every contradiction within and between the services.
 
     Args:
-        project: The project.
         names: Services that another one may name; None: any.
     """
     yield from _check_duplicate_names(project)

@@ -116,7 +116,6 @@ def find_service_problems(
     """Yield the conflicts between a policy and the project's services.
 
     Args:
-        policy: The policy.
         services: All services of the project.
         absent: Other services that may be deployed later, such as those of inactive profiles;
             None: any.
@@ -187,7 +186,6 @@ def merge_backups(
 
     Args:
         stored: The policies before.
-        request: What is applied.
         kept_services: The services that stay although the request does not have them.
         volume_keys: The project's volumes afterwards.
         is_partial: The request removes no policy by omission.

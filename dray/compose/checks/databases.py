@@ -11,8 +11,6 @@ from typing import Final
 
 from dray.model import ContainerSpec, Mount, MountKind
 
-__all__ = ["find_database_mounts", "has_database_files", "identify_server", "locate_database"]
-
 _DATA_DIRECTORIES: Final = frozenset(
     {
         "/bitnami/mariadb",

@@ -33,8 +33,6 @@ from dray.model import (
 )
 from dray.templates.swarm import HOSTNAME_BYTES_MAX, has_placeholders
 
-__all__ = ["EngineProblem", "engine_problems", "stop_first_reason"]
-
 
 def _split_to_set(text: str) -> frozenset[str]:
     return frozenset(text.split())

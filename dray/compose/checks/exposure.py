@@ -36,7 +36,6 @@ class RouteConflict(NamedTuple):
     Attributes:
         service: The service with the duplicate.
         route_index: Its place among the service's routes.
-        message: What is wrong.
     """
 
     service: str

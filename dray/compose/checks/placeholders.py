@@ -34,8 +34,6 @@ from dray.templates.swarm import (
     has_placeholders,
 )
 
-__all__ = ["find_placeholder_errors"]
-
 _DUMMY_ID: Final = "a" * ID_LENGTH
 # Budget of config and secret characters to expand (a few seconds of work), and the fixed cost per
 # file. Nodes find errors beyond it.

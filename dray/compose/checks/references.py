@@ -281,7 +281,6 @@ def check_project_references(
     Args:
         config: The canonical config, enabled services only.
         disabled: Services that no active profile enables.
-        problems: Collects what does not fit.
     """
     check = _ReferenceChecker(config, disabled, problems)
     for name, service in config["services"].items():

@@ -149,7 +149,6 @@ def find_replication_problems(
 
     Args:
         volumes: All volumes of the project.
-        services: All its services.
         may_be_copied: Whether `dray up` may yet replace the mount of a path by a copy.
     """
     by_key = {volume.key: volume for volume in volumes}

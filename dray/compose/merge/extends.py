@@ -27,8 +27,6 @@ from dray.compose.schema.structure import describe_value, did_you_mean
 from dray.compose.session import LoadSession
 from dray.compose.types import KeyPath
 
-__all__ = ["ServiceFile", "resolve_extends"]
-
 EXTENDS_DEPTH_MAX: Final = 50  # services that extend one another in a row
 
 
@@ -37,7 +35,6 @@ class ServiceFile:
     """A file whose services extend others or are extended.
 
     Attributes:
-        path: The file.
         base_directory: What its relative paths are resolved against.
         services: Its services; extended ones are replaced in place.
         reset_paths: Paths that the file tagged `!reset` or `!override`.

@@ -74,7 +74,6 @@ def load_merged_tree(
 
     Args:
         session: Where files are read and problems go.
-        paths: The files.
         scope: What they are read against.
         mark: Where the files are named.
         where: The key that names them.

@@ -16,15 +16,6 @@ from dray.compose.schema.keys import find_type, walk_types
 from dray.compose.schema.value_types import ListItemKeyKind, MergeRule
 from dray.compose.types import KeyPath
 
-__all__ = [
-    "deduplicate_lists",
-    "deduplicate_service_lists",
-    "merge_section_entry",
-    "merge_service",
-    "merge_trees",
-    "remove_reset_paths",
-]
-
 _MergeFunction: TypeAlias = Callable[[Any, Any, KeyPath, ProblemCollector], Any]
 
 

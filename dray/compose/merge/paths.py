@@ -9,8 +9,6 @@ from dray.compose.canonical.short_syntax import is_windows_path
 from dray.compose.parse.tree import MarkedDict, MarkedList
 from dray.compose.session import LoadSession
 
-__all__ = ["make_absolute", "resolve_paths", "resolve_service_paths"]
-
 _REMOTE_CONTEXT_PREFIXES: Final = (
     "https://",
     "http://",

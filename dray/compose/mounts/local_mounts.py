@@ -31,17 +31,6 @@ from dray.model import (
     is_everywhere,
 )
 
-__all__ = [
-    "COPIED_DIRECTORY_BYTES_MAX",
-    "COPIED_DIRECTORY_FILES_MAX",
-    "PLACEHOLDER_FILE_NAMES",
-    "LocalFile",
-    "LocalMountSources",
-    "MountSource",
-    "MountSourceKind",
-    "replace_mounts_with_copies",
-]
-
 COPIED_DIRECTORY_FILES_MAX: Final = 100  # that are copied of one mounted directory
 COPIED_DIRECTORY_BYTES_MAX: Final = 1_000_000  # of all of them
 # Files that only keep an empty directory in version control.
@@ -78,7 +67,6 @@ class MountSource:
     """The source of a bind mount on this host.
 
     Attributes:
-        kind: What it is.
         files: Its files by relative path, which is empty for a file that is mounted itself. None:
             it cannot be copied.
         not_copyable_reason: Why not, as the end of a sentence that begins with its path.
@@ -157,8 +145,6 @@ def replace_mounts_with_copies(
     """Return the project with configs and secrets in place of some bind mounts.
 
     Args:
-        project: The project.
-        files: Where the sources are read.
         copied: The mounts to replace, as (service, target); their sources can be copied.
     """
     configs = {config.key: config for config in project.configs}

@@ -21,15 +21,6 @@ from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.parse.tree import mark_at
 from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
 
-__all__ = [
-    "ClusterFacts",
-    "MountPlan",
-    "ServiceBindMount",
-    "iter_bind_mounts",
-    "make_mount_problem",
-    "plan_mounts",
-]
-
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 _BOLTDB_MAGIC: Final = b"\xed\xda\x0c\xed"  # from byte 16 on
 _DATA_FILE_NAMES: Final = frozenset({"acme.json"})  # Traefik keeps its certificates there
@@ -99,8 +90,6 @@ def plan_mounts(
     Args:
         project: The whole project.
         config: Its canonical config, for positions.
-        files: This host's paths.
-        cluster: What is known of the cluster.
         is_recreated: All tasks are replaced anyway, so deployed read-only mounts may be copied.
         services: Only these get notes and refusals; None: all.
     """

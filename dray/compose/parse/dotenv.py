@@ -88,7 +88,6 @@ def parse_env(
     """Add the variables of an env file.
 
     Args:
-        content: The file's bytes.
         variables: Where they are added; what is there already can be referred to.
         lookup: The environment: wins over `variables` where a value refers to another.
 

@@ -15,16 +15,6 @@ from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, So
 from dray.compose.schema.keys import walk_types
 from dray.compose.types import KeyPath
 
-__all__ = [
-    "InterpolationError",
-    "MissingVariable",
-    "interpolate_tree",
-    "parse_boolean",
-    "parse_float",
-    "parse_integer",
-    "substitute_variables",
-]
-
 VariableLookup = Callable[[str], str | None]
 PositionedVariableLookup = Callable[
     [str, SourceMark | None, KeyPath], str | None
@@ -73,7 +63,6 @@ def substitute_variables(
     """Return a string with its variables replaced.
 
     Args:
-        template: The text.
         lookup: Returns a variable's value, or None if it is not set.
         unset: Collects the names of unset variables, which expand to "".
         depth: How many operands this one is inside of.

@@ -14,8 +14,6 @@ from typing import Final
 from dray.compose.parse.tree import SourceMark
 from dray.compose.types import Problem
 
-__all__ = ["Redactor"]
-
 _SECRET_NAME_PATTERN: Final = re.compile(
     r"PASS|SECRET|TOKEN|KEY|CREDENTIAL|(^|_)PW($|_)", re.IGNORECASE
 )

@@ -11,8 +11,6 @@ import math
 import re
 from typing import Final
 
-__all__ = ["format_float", "format_scalar", "parse_plain_scalar", "parse_tagged_scalar"]
-
 _KEYWORD_VALUES: Final[dict[str, bool | float | None]] = {
     "true": True,
     "True": True,

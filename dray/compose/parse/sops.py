@@ -9,8 +9,6 @@ import re
 from collections.abc import Collection
 from typing import Final
 
-__all__ = ["SopsFormat", "detect_format", "is_encrypted", "restore_encoding", "restrict_key_types"]
-
 
 class SopsFormat(enum.Enum):
     """A file format, by the name that `sops --input-type` takes."""

@@ -128,9 +128,6 @@ class ProblemCollector:
 
         Args:
             mark: Where it is.
-            path: What it is about.
-            message: What is wrong.
-            hint: What to do.
             node: What is refused, if it is not what is at `path`.
 
         Raises:

@@ -147,7 +147,6 @@ def _explain_yaml_error(problem: str, lines: list[str], mark: SourceMark) -> tup
     """Return a plain message and hint for a YAML error; empty if the parser's own must do.
 
     Args:
-        problem: What the parser says.
         lines: The file.
         mark: Where it was noticed; the cause may be in the line above.
     """

@@ -12,8 +12,6 @@ from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.model import ProjectSpec
 from dray.names import pre_start_name
 
-__all__ = ["CONFIGS_AND_SECRETS_MAX", "REPLICAS_MAX", "SERVICES_MAX", "report_contradictions"]
-
 # The scheduler's limits; a test checks that they match.
 REPLICAS_MAX: Final = 100_000
 CONFIGS_AND_SECRETS_MAX: Final = 1_000  # configs and secrets

@@ -91,7 +91,6 @@ def to_project(
     Never raises for an invalid config. Deterministic; the order of keys does not matter.
 
     Args:
-        canonical: The normalised project.
         allow_ignored: Drop unsupported keys, as if the file did not have them, and list them as
             ignored.
         awaited: Services whose completion is a dependency of services that no active profile

@@ -31,14 +31,6 @@ from dray.model import (
     UpdatePolicy,
 )
 
-__all__ = [
-    "convert_endpoint_mode",
-    "convert_placement",
-    "convert_restart_policy",
-    "convert_service_mode",
-    "convert_update_policy",
-]
-
 _SERVICE_MODES: Final = {
     "replicated": ServiceModeKind.REPLICATED,
     "global": ServiceModeKind.GLOBAL,
@@ -95,7 +87,6 @@ def convert_service_mode(
     """Return a service's mode and replica count.
 
     Args:
-        service: The service's entry.
         is_scheduled: `x-dray` says when it runs: it is a job.
         awaited_by: The service that waits for it to complete: it is a job, too. "": none does.
         labelled: How many tasks a run has by the labels of swarm-cronjob, whose services are not
@@ -240,7 +231,6 @@ def convert_restart_policy(
     scheduled job is not restarted; it runs again at its next scheduled time.
 
     Args:
-        service: The service's entry.
         is_job: Its tasks run to completion.
         is_stack: The project has a `deploy:` somewhere.
         is_scheduled: It is a job that runs by the clock or by hand.

@@ -17,15 +17,6 @@ from dray.model import (
     PublishMode,
 )
 
-__all__ = [
-    "convert_attachments",
-    "convert_links",
-    "convert_network",
-    "convert_network_mode",
-    "convert_ports",
-    "is_external",
-]
-
 PORT_MAX: Final = 65_535
 _PUBLISH_MODES: Final = {
     "": PublishMode.INGRESS,

@@ -38,8 +38,6 @@ from dray.model import (
 )
 from dray.names import check_service_name
 
-__all__ = ["convert_service", "find_awaited_jobs"]
-
 _KEYS_HANDLED_BEFORE_CONVERSION: Final = ("extends", "profiles", "label_file", "env_file")
 _RESERVED_LABEL_PREFIX: Final = "dray."
 _DEPENDENCY_CONDITIONS: Final = {
@@ -58,7 +56,6 @@ def find_awaited_jobs(
     A service is a job whether or not the profile of its dependent is active.
 
     Args:
-        services: The project's.
         awaited_by_disabled: Services whose completion is a dependency of disabled services.
     """
     awaited = {

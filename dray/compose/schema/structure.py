@@ -23,8 +23,6 @@ from dray.compose.schema.keys import COMPOSE_FILE_TYPE
 from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 from dray.compose.types import KeyPath
 
-__all__ = ["check_section", "check_structure", "describe_value", "did_you_mean"]
-
 _NAME_REGEX = re.compile(NAME_PATTERN)
 _TYPE_DESCRIPTIONS: Final = {
     "text": "a string",

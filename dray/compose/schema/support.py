@@ -295,7 +295,6 @@ class UnappliedKey:
     """A key of a file that is unsupported, ignored or unknown.
 
     Attributes:
-        path: Which.
         support: Its treatment.
     """
 

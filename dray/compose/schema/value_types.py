@@ -193,7 +193,6 @@ class KeySupport:
 
     Attributes:
         path: Its path, with "*" for names that users choose and "[]" for items of a list.
-        status: Its status.
         reason: Why not (MEANINGLESS, REFUSED); a remark (HONOURED).
         alternative: What to do (REFUSED).
         harmless_values: Values that ask for nothing beyond the default, and so are not reported.

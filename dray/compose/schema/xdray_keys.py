@@ -49,7 +49,6 @@ class KeySpec:
     """The definition of one `x-dray` key.
 
     Attributes:
-        name: The key.
         kind: Its value type.
         description: A one-sentence description.
         minimum: Least number (WHOLE, NUMBER, WHOLES).

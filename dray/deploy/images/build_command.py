@@ -12,8 +12,6 @@ from typing import Any, Final
 
 from dray.compose import Build
 
-__all__ = ["BuildCommand", "make_build_command", "select_builds"]
-
 _BUILDX_ONLY_KEYS: Final = (
     "additional_contexts",
     "cache_to",
@@ -71,7 +69,6 @@ def make_build_command(
     """Return the call that builds an image.
 
     Args:
-        build: What the file says.
         secrets: The project's secrets as the canonical config has them.
         images: Image of every service that is built, for contexts that are other services.
         platform: The service's own platform; empty: it names none.
@@ -180,10 +177,8 @@ def select_builds(
     """Return the builds to run: all if forced, else missing images and `pull_policy: build`.
 
     Args:
-        builds: What the file builds.
         services: The canonical services.
         present: References that this host's Docker has.
-        is_forced: `--build`.
     """
     return [
         build

@@ -23,8 +23,6 @@ from dray.errors import FailedPrecondition
 from dray.images import names_registry
 from dray.model import ProjectSpec
 
-__all__ = ["build_images"]
-
 _VARIABLE_BYTES_MAX: Final = 130_000  # Linux refuses a variable of 128 KiB
 
 

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from dray.client import Client
     from dray.deploy.images.transfers import TransferDisplay
 
-__all__ = ["ImageDistribution", "select_related_images"]
 
 CONCURRENT_QUERIES_MAX: Final = 16
 CONCURRENT_TRANSFERS_MAX: Final = 4  # nodes that receive the image at the same time

@@ -23,16 +23,6 @@ from dray.utils.programs import PIPE, STDOUT, run_program
 if TYPE_CHECKING:
     from dray.machine.engine_client import EngineSession
 
-__all__ = [
-    "LocalImage",
-    "build_image",
-    "has_docker_command",
-    "inspect_local_images",
-    "list_compose_volumes",
-    "push_image",
-    "save_image",
-    "tag_image",
-]
 
 ENGINE_TIMEOUT_S: Final = 30.0
 ARCHIVE_CHUNK_BYTES: Final = 1_048_576
@@ -137,9 +127,7 @@ def build_image(command: BuildCommand, err: TextIO, environment: Mapping[str, st
     """Build one image.
 
     Args:
-        command: The build command.
         err: Receives Docker's output.
-        environment: The docker command's environment.
 
     Raises:
         FailedPrecondition: The build failed; Docker has printed why.

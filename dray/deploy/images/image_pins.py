@@ -44,8 +44,6 @@ if TYPE_CHECKING:
     from dray.model import ImagePin, ProjectSpec, ServiceSpec
 
 
-__all__ = ["pin_images"]
-
 QUERIED_NODES_MAX: Final = 8  # that are asked for their local images
 REGISTRY_LOOKUP_NODES_MAX: Final = 3  # that try a registry, one after the other
 # Services whose tasks are listed by name; of more, all tasks are.
@@ -68,8 +66,6 @@ async def pin_images(
     """Return the project with the pins that its services are to have.
 
     Args:
-        client: The cluster.
-        project: What is about to be applied.
         credentials: Entries of Docker's `auths` as JSON, by registry.
         warn: Called for each image that could not be pinned.
         pull: "always" or "missing", instead of each service's `pull_policy`; empty: that counts.

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from dray.model import ProjectSpec
     from dray.views import Node
 
-__all__ = ["select_images_to_send", "send_images", "with_content_references"]
 
 ALL_NODES_TIMEOUT_S: Final = 5.0  # for live nodes to reconnect to a new leader
 FIRST_NODE_TIMEOUT_S: Final = 15.0  # for a new leader to be elected
@@ -39,7 +38,6 @@ def select_images_to_send(
     """Return the built images that go to no registry, by their new reference.
 
     Args:
-        builds: What the file builds.
         images: Those of them that this host has, by reference.
     """
     built = {build.image: images[build.image] for build in builds if build.image in images}
@@ -88,12 +86,8 @@ async def send_images(
     """Get images to all reachable nodes that lack them.
 
     Args:
-        client: The cluster.
-        images: The images by reference.
         err: Receives progress and per-node failures.
-        project: The project that they are for.
         deployed: That project as it runs; its images may share layers with the new ones.
-        is_color: Whether a terminal gets colours.
 
     Raises:
         DrayError: An image reached no node, or no node is reachable.

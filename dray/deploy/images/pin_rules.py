@@ -10,16 +10,6 @@ from dray.images import abbreviate_digests, is_digest, is_sent, names_registry
 from dray.model import ImagePin, PullPolicy, ServiceSpec
 from dray.views import ImageInfo
 
-__all__ = [
-    "ImageLookupResults",
-    "PinDecision",
-    "PinLookup",
-    "decide_pin",
-    "get_required_lookup",
-    "get_stored_pin",
-    "list_registry_lookups",
-]
-
 
 class PinLookup(enum.Enum):
     """The kind of lookup that a service's image needs."""
@@ -54,7 +44,6 @@ class PinDecision:
     """The pin of a service (None: it has none), and what its user should know.
 
     Attributes:
-        pin: The pin.
         warning: Why there is none, or why it was not checked; empty: nothing to say.
         is_pull_failed: The newest image was wanted, and its registry did not name it.
     """
@@ -85,7 +74,6 @@ def get_required_lookup(
         service: As the file has it.
         stored: As the cluster has it; None: it is new.
         pull: "always" or "missing", instead of its `pull_policy`; empty: that counts.
-        now_unix_s: The time.
     """
     image = service.task.container.image
     if not service.takes_pin or is_sent(image.reference):

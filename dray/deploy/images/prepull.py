@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from dray.deploy.options import DeployOutput
     from dray.model import ProjectSpec, ServiceSpec
 
-__all__ = ["PULL_FAILURE_HINT", "prepull_images"]
 
 _T = TypeVar("_T")
 
@@ -64,9 +63,7 @@ async def prepull_images(
     """Have nodes fetch the images that services which run there are about to get.
 
     Args:
-        client: The cluster.
         output: Receives messages about what is pulled, and what could not be.
-        project: What is about to be applied.
         credentials: Entries of Docker's `auths` as JSON, by registry.
         timeout_s: How long to wait for the images; None: `PREPULL_TIMEOUT_S`.
 

@@ -11,7 +11,6 @@ if TYPE_CHECKING:
     from rich.console import RenderableType
     from rich.live import Live
 
-__all__ = ["ImageTransferProgress", "TransferDisplay"]
 
 REDRAWS_PER_S: Final = 8
 NODE_NAMES_SHOWN_MAX: Final = 3

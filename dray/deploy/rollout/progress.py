@@ -19,8 +19,6 @@ from dray.views import (
 )
 from dray.views.text import format_canary_requests, format_ports, format_slot_counts
 
-__all__ = ["RolloutTracker", "ServiceProgress", "WaitOutcome", "is_job_finished"]
-
 PORTS_SHOWN_MAX: Final = 5  # of one service in its line
 PROBLEMS_SHOWN_MAX: Final = 3  # of one service when the wait is over
 
@@ -53,7 +51,6 @@ class ServiceProgress:
     """The progress of one service.
 
     Attributes:
-        service: Its name.
         ready_slots: The slots in their desired state, at most `desired_slots`.
         desired_slots: The number of desired slots.
         status_text: The slot counts by state, and the published ports once it has converged.

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from dray.views import Service, Task
 
 
-__all__ = ["TaskStabilityTracker"]
-
 # Many applications exit until their database accepts connections, which can take this long.
 CRASH_LOOP_TIMEOUT_S: Final = 60.0
 

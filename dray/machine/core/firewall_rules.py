@@ -9,8 +9,6 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-__all__ = ["FIREWALL_TOOLS", "find_blocked_ports", "find_default_drop_chains", "open_ports_command"]
-
 FIREWALL_TOOLS: Final = ("ufw", "firewalld")
 # "7400:7401/tcp  ALLOW  192.0.2.0/24", "Anywhere on eth1  ALLOW IN  Anywhere"; not of IPv6.
 _UFW_ALLOW_RULE_PATTERN: Final = re.compile(
@@ -44,7 +42,6 @@ def find_blocked_ports(ports: Iterable[str], tool: str, listing: str) -> tuple[s
     """Return the given ports that no rule allows from any source.
 
     Args:
-        ports: The ports.
         tool: One of `FIREWALL_TOOLS`.
         listing: What `ufw status` or `firewall-cmd --list-ports` printed.
     """

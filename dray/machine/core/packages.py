@@ -6,13 +6,6 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = [
-    "DEBIAN_PACKAGES_BY_PROGRAM",
-    "OPTIONAL_PACKAGES_BY_PROGRAM",
-    "Distribution",
-    "find_distribution",
-]
-
 DEBIAN_PACKAGES_BY_PROGRAM: Final = {  # of Debian, for what the node daemon calls
     "bridge": "iproute2",
     "ip": "iproute2",

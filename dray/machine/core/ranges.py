@@ -11,13 +11,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TypeAlias
 
-__all__ = [
-    "HostRoute",
-    "describe_range_conflicts",
-    "describe_static_ip_conflicts",
-    "find_overlapping_routes",
-]
-
 _Network: TypeAlias = "ipaddress.IPv4Network | ipaddress.IPv6Network"
 
 

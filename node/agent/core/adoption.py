@@ -27,15 +27,6 @@ from dray.node.agent.core.task import (
 )
 from dray.node.runtime.interface import Container, ContainerState
 
-__all__ = [
-    "adopt_task",
-    "explain_foreign_container",
-    "find_newest_containers",
-    "is_from_later_attempt",
-    "make_exit_event",
-    "rebase_monotonic_times",
-]
-
 LABEL_NUMBER_MAX: Final = 2**31 - 1  # of an attempt or a slot: an int32 in reports to the leader
 # On the wall clock, which may have been set back, the next attempt can seem to be far away.
 BACKOFF_MAX_S: Final = 600.0
@@ -48,7 +39,6 @@ def explain_foreign_container(container: Container, known: Collection[str]) -> s
     container into an image.
 
     Args:
-        container: The container.
         known: Ids of tasks' containers, as stored: they count even if a user renamed them.
     """
     identity = container.identity
@@ -72,7 +62,6 @@ def find_newest_containers(
     One that was made ahead of its attempt is left out: the attempt finds it when it begins.
 
     Args:
-        containers: Those of tasks.
         states: The tasks, as stored.
     """
     newest: dict[TaskId, Container] = {}
@@ -107,8 +96,6 @@ def adopt_task(
     Args:
         state: The stored state; None if the file was lost.
         container: The container of its highest attempt, if any.
-        rules: The service's restart rules.
-        now: The time.
         is_reboot: Whether the host has rebooted since the state was written.
         has_lapsed: Whether it is a singleton whose lease has expired meanwhile.
         is_fenced: Whether the container was stopped because a volume's write lease expired.

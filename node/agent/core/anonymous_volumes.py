@@ -31,14 +31,6 @@ from dray.node.runtime.interface import (
     VolumeRequest,
 )
 
-__all__ = [
-    "build_anonymous_volume_request",
-    "build_last_used_labels",
-    "find_inherited_volume",
-    "list_anonymous_mount_paths",
-    "substitute_anonymous_volumes",
-]
-
 _ENGINE_VOLUME_NAME: Final = re.compile(r"[0-9a-f]{64}")
 
 
@@ -48,8 +40,6 @@ def list_anonymous_mount_paths(
     """Return the paths at which a container has a writable anonymous volume.
 
     Args:
-        spec: The container.
-        image_volumes: The `VOLUME` paths of its image.
         files: The paths of its configs and secrets.
     """
     mounted_paths = {
@@ -118,8 +108,6 @@ def build_last_used_labels(
     """Return the labels that a container's volume should have; None: it is a named volume.
 
     Args:
-        container: A container of a task.
-        mount: One of its volumes.
         known: That volume, if it has the cluster's label.
         work: The container's attempt; None: unknown.
     """

@@ -67,8 +67,6 @@ class AssignmentContext:
     """The node's state when an assignment arrives.
 
     Attributes:
-        cluster_id: The node's cluster.
-        node_id: The node.
         assigned: Its current tasks; None: no assignment yet, so what it should run is *unknown*.
         specs: Specifications that this stream has carried.
     """
@@ -188,7 +186,6 @@ def diff_assignment(
     """Compute the task changes that a newly accepted assignment requires.
 
     Args:
-        assigned: The newly assigned tasks.
         before: The previous one; None: there was none.
         known: The states of all tasks of the node, orphans included.
         orphans: Which of them are orphans so far.

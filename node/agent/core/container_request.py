@@ -66,12 +66,9 @@ class AttemptSpec:
 
     Attributes:
         cluster_id: The node's cluster.
-        node_name: The node.
-        task: The task.
         spec_entry: The specification of its service revision.
         project_parts: Networks, volumes and contents of its project.
         attempt: Number of the container run.
-        node_id: The node's id.
         assignment_version: Of the assignment that it is from: epoch, and revision of the store.
     """
 
@@ -142,7 +139,6 @@ def resolve_non_cluster_network(
     """Return the network of a container outside the cluster's network; None: it is inside.
 
     Args:
-        work: The attempt.
         shared: Container ids of the services that `list_namespace_providers` returns.
     """
     template = work.spec_entry.template
@@ -172,7 +168,6 @@ def build_container_request(
     """Return the container of an attempt.
 
     Args:
-        work: The attempt.
         network: How it is attached.
         mounts: Its mounts, with the full names of volumes.
         files: (path on the node, path in the container) of its configs and secrets.
@@ -269,7 +264,6 @@ def build_device_requests(
     """Return the device requests for Docker, with the GPUs that the scheduler chose.
 
     Args:
-        devices: The requests of the spec.
         gpu_ids: The chosen GPUs, handed out to the requests in order; empty: none were chosen.
     """
     unassigned_gpus = list(gpu_ids)
@@ -346,7 +340,6 @@ def build_placeholder_values(work: AttemptSpec, platform: str) -> PlaceholderVal
     """Return the values of the placeholders for a task.
 
     Args:
-        work: An attempt of it.
         platform: That of the node, such as "linux/amd64".
     """
     slot, (os, _, architecture) = work.task.slot, platform.partition("/")

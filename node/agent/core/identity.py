@@ -8,8 +8,6 @@ from dray.addresses import HostPort
 from dray.model import ClusterRecord, Epoch, GossipKey, MeshPeer, NodeRecord
 from dray.names import ClusterId, NodeId
 
-__all__ = ["Identity", "NodeConfig"]
-
 
 @dataclass(frozen=True, slots=True)
 class Identity:
@@ -33,7 +31,6 @@ class NodeConfig:
     """The node's configuration, as the leader sends it.
 
     Attributes:
-        cluster: The cluster.
         record: The node's registry entry.
         keyring: Keys that encrypt gossip.
         gossip_seeds: Members through which to join gossip.

@@ -15,8 +15,6 @@ from dray.cluster.node_messages import GRANT_S, GrantClaim, GrantReply, GrantReq
 from dray.model import SlotKey
 from dray.names import TaskId
 
-__all__ = ["LeaseClaim", "LeaseTable"]
-
 PENDING_REQUESTS_MAX: Final = 16  # requests; older ones would grant nothing any more
 
 
@@ -25,7 +23,6 @@ class LeaseClaim:
     """The lease state of a singleton task that runs or is about to start.
 
     Attributes:
-        slot: Its slot.
         expires_at_s: Its lease expiry; 0: it has no lease.
         other_lease_expires_at_s: The expiry of another task's lease on the slot, from the last
             reply; 0: none.

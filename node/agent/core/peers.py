@@ -15,18 +15,6 @@ from dray.names import NodeId
 from dray.node.agent.core.identity import NodeConfig
 from dray.node.interfaces import NetworkConfig, NetworkPeer, PublicKeys
 
-__all__ = [
-    "SUBNET_FACT_NAME",
-    "build_network_config",
-    "derive_tunnel_address",
-    "encode_subnet_fact",
-    "find_plain_zone",
-    "has_other_members",
-    "list_gossip_seeds",
-    "list_network_peers",
-    "list_stored_peers_to_keep",
-]
-
 SUBNET_FACT_NAME: Final = "node:subnet"
 """Name of the fact with a node's subnets and WireGuard keys: "IPv4 [IPv6] [NUMBER=KEY]… [ZONE]".
 
@@ -105,7 +93,6 @@ def list_stored_peers_to_keep(
     Their containers stay reachable meanwhile.
 
     Args:
-        view: What gossip knows.
         before: The peers that the previous daemon had.
         removed: Nodes that an operator removed for good.
     """
@@ -134,9 +121,7 @@ def build_network_config(
     """Return the configuration of the node's network.
 
     Args:
-        config: The node's configuration from the leader.
         address: Where peers reach the node.
-        view: What gossip knows.
         before: The peers that the previous daemon had, until gossip knows all members.
         closed_ports: See `NetworkConfig`.
         public_keys: See `NetworkConfig`.

@@ -27,15 +27,6 @@ from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import TaskState
 from dray.node.dns.core.zone import DnsClient
 
-__all__ = [
-    "build_endpoint",
-    "build_service_facts",
-    "has_endpoint",
-    "is_restarting_soon",
-    "list_dns_clients",
-    "list_zone_preferences",
-]
-
 _EXPOSE_PATTERN: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
 _PORTS_PER_ENDPOINT_MAX: Final = 64  # ports of one endpoint that are published
 _SERVING_STATES: Final = (AttemptState.RUNNING, AttemptState.STOPPING)
@@ -52,8 +43,6 @@ def build_service_facts(
     """Return what the node publishes, by service, for all services that it has a task of.
 
     Args:
-        assigned: The node's assigned tasks.
-        states: Its tasks.
         node_address: Address of containers with `network_mode: host`.
         departed: Tasks that are no longer assigned, and drain; peers keep their connections.
     """
@@ -134,12 +123,7 @@ def is_restarting_soon(state: TaskState) -> bool:
 def list_dns_clients(
     assigned: AssignedTasks, states: Iterable[TaskState]
 ) -> Mapping[str, DnsClient]:
-    """Return the node's DNS clients by address, before their endpoints are published.
-
-    Args:
-        assigned: The node's assigned tasks.
-        states: Its tasks.
-    """
+    """Return the node's DNS clients by address, before their endpoints are published."""
     clients: dict[str, DnsClient] = {}
     # The same for all replicas.
     by_revision: dict[tuple[ServiceKey, ServiceRevision], DnsClient] = {}

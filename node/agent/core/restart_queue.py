@@ -18,18 +18,6 @@ from dray.model import AttemptState, FactKey, FactView, Health, MemberState, Ser
 from dray.names import NodeId
 from dray.node.agent.core.task import TaskState
 
-__all__ = [
-    "FAILED_TURN_S",
-    "TURN_TIMEOUT_S",
-    "Ticket",
-    "draw_ticket",
-    "encode_tickets",
-    "is_turn_over",
-    "list_peer_tickets",
-    "list_tickets_ahead",
-    "ticket_fact_name",
-]
-
 FAILED_TURN_S: Final = 60.0  # a restart that did not help delays the next replica's this long
 TURN_TIMEOUT_S: Final = 600.0  # for a container that neither becomes healthy nor fails
 _PUBLISHED_TICKETS_MAX: Final = 64  # of one service on one node: the first ones

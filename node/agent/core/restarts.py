@@ -12,18 +12,6 @@ from typing import Final, assert_never
 from dray.model import AttemptState, RestartCondition, RestartPolicy
 from dray.utils.backoff import Backoff
 
-__all__ = [
-    "EXIT_HISTORY_MAX",
-    "RESTART_DELAY_MAX_S",
-    "RESTART_DELAY_MIN_S",
-    "STABLE_AFTER_S",
-    "NoRestart",
-    "RestartAfterDelay",
-    "decide_restart",
-    "exits_in_window",
-    "has_run_stably",
-]
-
 RESTART_DELAY_MAX_S: Final = 60.0  # Docker's own cap; a longer delay of the policy is kept
 RESTART_DELAY_MIN_S: Final = 0.1  # Docker's own initial delay
 STABLE_AFTER_S: Final = 10.0  # Docker's own measure of a successful start
@@ -57,7 +45,6 @@ def decide_restart(
     """Decide what follows an attempt that has ended.
 
     Args:
-        policy: The service's restart policy.
         state: COMPLETED, FAILED or REJECTED.
         is_job: A job that succeeds is done, whatever the policy says.
         failures: Consecutive short runs, including this one; 0 if this one ran long enough.

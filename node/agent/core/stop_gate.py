@@ -25,19 +25,6 @@ from dray.model import (
 )
 from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint
 
-__all__ = [
-    "AWAITS_SUCCESSOR_REASON",
-    "REASON_BY_CAUSE",
-    "Keep",
-    "RestartRules",
-    "Stop",
-    "StopCause",
-    "decide_stop",
-    "decide_unhealthy_stop",
-    "may_have_lost_successor",
-    "parse_check_failure",
-]
-
 AWAITS_SUCCESSOR_REASON: Final = (
     "it keeps running until a successor serves; to stop it now, use `dray stop`"
 )
@@ -153,7 +140,6 @@ def decide_unhealthy_stop(
     """Decide whether an unhealthy container is stopped now.
 
     Args:
-        rules: Its service's rules.
         check_failure: How its check failed; may be empty.
         slots_ahead: The replicas whose restarts come first; empty: it is its turn; None: unknown.
     """

@@ -140,7 +140,6 @@ class ContainerCreated:
     """The container exists; its addresses are allocated.
 
     Attributes:
-        container_id: Docker's id.
         address: Its IPv4 address; empty without one.
         address6: Its IPv6 address; empty without one.
         warning: Settings that the node does not support; empty: none.
@@ -309,11 +308,8 @@ class TaskState:
     """The state of one task: its newest attempt, and the history that restarts depend on.
 
     Attributes:
-        task_id: The task.
-        slot: Its slot.
         is_wanted: False once it was told to stop; never True again.
         attempt: Number of the container run, from 1.
-        state: The attempt's state.
         stop_cause: Why it is STOPPING; None otherwise.
         health: Result of its health check.
         container_id: Docker's id; empty while there is no container.
@@ -819,9 +815,6 @@ def _end_attempt(
     Args:
         state: The state before the end.
         to: COMPLETED, FAILED or REJECTED.
-        reason: Why it ends.
-        rules: The service's restart rules.
-        now: The time.
         is_own: The task itself caused the end, so it counts towards the policy's limits.
         is_transient: The cause is transient; so is every cause that is not the task's own.
     """

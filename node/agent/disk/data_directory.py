@@ -30,8 +30,6 @@ from dray.node.interfaces import NetworkConfig
 from dray.node.system.files import lock_directory, make_directory, read_file
 from dray.utils.atomic_files import write_file
 
-__all__ = ["DataDirectory", "has_unadmitted_node_id", "load_or_create_node_id"]
-
 _BOOT_ID_PATH: Final = Path("/proc/sys/kernel/random/boot_id")
 _Value = TypeVar("_Value")
 
@@ -64,7 +62,6 @@ class DataDirectory:
 
         Args:
             new_id: Generates the node's id at its first start.
-            unix_s: Wall-clock time.
 
         Returns:
             The node's identity, with the new boot number: max(previous + 1, Unix seconds).

@@ -67,7 +67,6 @@ class StoredTasks:
     """The stored tasks.
 
     Attributes:
-        states: The states of all tasks.
         orphans: The tasks that the cluster lost by a restore.
         boot_id: The kernel's boot id when the file was written; another one now means a reboot.
     """
@@ -202,7 +201,6 @@ def pack_tasks(packed: Iterable[str], orphans: Iterable[TaskId], boot_id: str) -
     Args:
         packed: The tasks, each encoded by `pack_task`: few of them change between two writes.
         orphans: Which of them are orphans.
-        boot_id: The kernel's boot id.
     """
     rest = _dump_versioned_json(orphans=sorted(orphans), boot_id=boot_id).decode()
     return f'{rest[:-1]},"states":[{",".join(packed)}]}}'.encode()

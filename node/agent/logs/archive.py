@@ -36,8 +36,6 @@ from dray.node.system.files import make_directory, read_file
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.utils.atomic_files import write_file
 
-__all__ = ["LogArchive", "LogTail"]
-
 PRUNE_INTERVAL_S: Final = 60.0
 PRUNE_PAUSE_S: Final = 5.0
 FULL_DISK_BYTES_MAX: Final = 16 * 1024 * 1024  # kept on a full disk: they may show what filled it

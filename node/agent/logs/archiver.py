@@ -18,8 +18,6 @@ from dray.node.agent.logs.blocks import BLOCK_BYTES, BLOCK_LINES_MAX, append_blo
 from dray.node.agent.logs.core import ArchivedLog
 from dray.node.runtime.interface import Container, LogChunk, LogQuery, Runtime
 
-__all__ = ["LogArchiver"]
-
 LINES_MAX: Final = 1_000_000  # the last ones of a container
 COPY_TIMEOUT_S: Final = 30.0  # the container stays meanwhile, and holds its volumes
 SIZE_FRACTION_MAX: Final = 0.25  # of the archive, for one container

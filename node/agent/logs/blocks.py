@@ -25,15 +25,6 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-__all__ = [
-    "BLOCK_BYTES",
-    "BLOCK_LINES_MAX",
-    "Block",
-    "append_block",
-    "join_lines",
-    "list_blocks",
-    "read_next_lines",
-]
 
 BLOCK_BYTES: Final = 256 * 1024  # of text; the last line may exceed it
 BLOCK_LINES_MAX: Final = 4_096

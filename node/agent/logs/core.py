@@ -10,16 +10,6 @@ from typing import Final
 from dray.model import ServiceKey, SlotKey
 from dray.names import TaskId, is_id, job_of_run
 
-__all__ = [
-    "JOB_LOGS_KEPT",
-    "LOGS_MAX",
-    "ArchivedLog",
-    "LogRetention",
-    "get_owner",
-    "parse_file_name",
-    "select_expired",
-]
-
 LOGS_MAX: Final = 10_000  # containers of one node
 JOB_LOGS_KEPT: Final = 20  # the newest of each job have no age limit: it may run once a month
 _SUFFIX: Final = ".zst"
@@ -38,16 +28,12 @@ class ArchivedLog:
     """The log of a removed container. Its file's name and status hold all of this.
 
     Attributes:
-        slot: The slot.
-        attempt: The attempt.
-        task_id: The task.
         revision: The service's revision; 0: unknown.
         is_job: Whether the task ran to completion.
         started_unix_ns: At or before its first line.
         ended_unix_ns: At or after its last line.
         gap_end_unix_ns: Lines before this time may be missing; 0: it is complete.
         removed_unix_s: When it was archived.
-        size_bytes: Of the file.
     """
 
     slot: SlotKey

@@ -40,8 +40,6 @@ from dray.node.runtime.interface import LogQuery as ContainerLogs
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import LogLine, LogNotice, LogQuery
 
-__all__ = ["QUEUE_LINES_MAX", "TAIL_LINES_MAX", "LogReader", "NodeLogs"]
-
 TAIL_LINES_MAX: Final = 100_000  # lines of one container
 CONTAINERS_PER_QUERY_MAX: Final = 1_024  # existing containers of one query
 QUEUE_LINES_MAX: Final = 1_000  # of all containers, waiting for the reader

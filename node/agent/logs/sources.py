@@ -39,9 +39,6 @@ class LogSource:
 
     Attributes:
         container_id: Docker's id; for a removed container, another unique name.
-        task_id: Its task.
-        slot: Its slot.
-        attempt: Its attempt.
         revision: Its service's revision; 0: unknown.
         ended_unix_s: When it ended; infinite while it runs.
         archived: Its log, if it was removed.

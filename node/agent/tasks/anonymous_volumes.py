@@ -32,8 +32,6 @@ from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.runtime.interface import Container, RefusalKind, Refused, Runtime
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
 
-__all__ = ["AnonymousVolumeManager", "TaskVolumes"]
-
 INSPECT_CACHE_MAX_AGE_S: Final = 5.0  # the mounts of a container never change
 NEW_VOLUMES_WARNING: Final = (
     "its anonymous volumes are new: the previous container was still using the old ones"
@@ -72,7 +70,6 @@ class AnonymousVolumeManager:
         """Return the volumes for an attempt's container, creating those that the slot lacks.
 
         Args:
-            work: The attempt.
             previous_id: The container of the previous attempt; empty: there is none.
             files: The paths of its configs and secrets.
         """

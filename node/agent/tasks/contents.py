@@ -41,7 +41,6 @@ class Content:
     """The content of a config, a secret or a login; `repr` does not show it.
 
     Attributes:
-        content: The bytes.
         salt: Salt of its digest; empty for configs.
     """
 
@@ -93,8 +92,6 @@ class ContentFileStore:
         """Write the files of a task; return (path on the node, path in the container) of each.
 
         Args:
-            task_id: The task.
-            project: Its project.
             requests: All configs and secrets that it mounts.
             fill: Fills in those that are templates.
 

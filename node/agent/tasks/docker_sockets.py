@@ -17,8 +17,6 @@ from dray.cluster.docker_sockets import (
 from dray.errors import Unavailable
 from dray.model import ContainerSpec, Mount
 
-__all__ = ["API_NOT_SERVED_WARNING", "DockerSockets"]
-
 API_NOT_SERVED_WARNING = (
     "it gets the local Docker socket: this node does not serve the cluster's Docker API"
 )
@@ -44,7 +42,6 @@ class DockerSockets:
         """Return the mounts of a container; None: the cluster's API is not served. Blocks.
 
         Args:
-            spec: What it runs.
             mounts: Its mounts as they are so far.
 
         Raises:

@@ -20,8 +20,6 @@ from dray.node.agent.tasks.task_table import ReportOverride, TaskTable
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal
 
-__all__ = ["EngineOutageMonitor"]
-
 CHECK_INTERVAL_S: Final = 2.0  # a healthy engine reports an exit within tenths of a second
 PING_TIMEOUT_S: Final = 2.0
 # Not UNHEALTHY yet: the exit code may show a success.

@@ -29,8 +29,6 @@ from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.runtime.interface import PullProgress, RefusalKind, Refused
 
-__all__ = ["TaskContext", "TaskRunner"]
-
 _INTERRUPTIBLE_COMMANDS: Final = frozenset(
     {CommandKind.WAIT, CommandKind.PULL, CommandKind.WAIT_FOR_EXIT}
 )

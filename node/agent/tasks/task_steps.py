@@ -78,8 +78,6 @@ from dray.node.runtime.interface import (
 )
 from dray.templates.swarm import expand_file_content
 
-__all__ = ["LOG_TAIL_LINES", "CopySource", "StepContext", "TaskStepExecutor", "VolumePreparer"]
-
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
 LOG_TAIL_LINES: Final = 5
 LOG_TAIL_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
@@ -99,7 +97,6 @@ class _Precreated:
     """A container that is created in advance of its attempt, to speed up a restart.
 
     Attributes:
-        attempt_spec: The attempt.
         image_digest: Of its image, which is on the node.
         create_task: Ends with `ContainerCreated`, unless it failed.
     """
@@ -203,12 +200,8 @@ class TaskStepExecutor:
         """Make the steps.
 
         Args:
-            runtime: Runs the containers.
-            network: Gives them addresses.
             contents: Writes their configs and secrets.
             services: The node's other services.
-            clock: Measures time.
-            on_volume_created: Called when a volume was made.
             wait_for_log_readers: Waits until nobody reads the logs of a container any more.
             platforms: Checks images against the node's processor.
             docker_sockets: What containers get that mount Docker's socket; None: the engine's own.
@@ -305,7 +298,6 @@ class TaskStepExecutor:
         """Create a container.
 
         Args:
-            work: Its attempt.
             previous_id: The previous attempt's container; empty if there is none. It is not looked
                 up here, because the engine does not respond about a container while cleaning it up.
         """
@@ -599,7 +591,6 @@ class TaskStepExecutor:
         """Add the cause to an exit event, from the engine and the container's log tail.
 
         Args:
-            container_id: The container.
             ended: What is known of its end.
             timeout_s: Limit for reading its output.
         """

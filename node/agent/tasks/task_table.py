@@ -82,7 +82,6 @@ class TaskTable:
         """Make an empty table.
 
         Args:
-            clock: Dates changes.
             log: Gets a line for every change of state.
             write: Writes the packed tasks to the disk; blocks; raises `DrayError`.
         """

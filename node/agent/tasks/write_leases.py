@@ -15,8 +15,6 @@ from dray.model import MountKind
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.runtime.core.exits import signal_number
 
-__all__ = ["LEASE_POLL_INTERVAL_S", "NullFence", "VolumeFence", "WriteLeaseGate"]
-
 LEASE_POLL_INTERVAL_S: Final = 0.5
 
 

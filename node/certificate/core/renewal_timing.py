@@ -7,16 +7,6 @@ from typing import Final
 
 from dray.access.certificate_info import Validity
 
-__all__ = [
-    "compute_renewal_unix_s",
-    "format_rough_duration",
-    "format_utc_time",
-    "is_expiring_soon",
-    "poll_interval_s",
-    "renew_after_rotation_unix_s",
-    "retry_bounds_s",
-]
-
 _RENEW_AT_REMAINING_FRACTION: Final = 1 / 3  # share of the validity period that is left
 # Share of the validity period: nodes that joined together spread out.
 _JITTER_FRACTION: Final = 1 / 30
@@ -33,7 +23,6 @@ def compute_renewal_unix_s(validity: Validity, jitter: float) -> float:
     """Return when to renew a certificate.
 
     Args:
-        validity: The certificate's validity period.
         jitter: Jitter from 0 to 1, drawn once per certificate.
     """
     return validity.expires_unix_s - validity.lifetime_s * (
@@ -45,7 +34,6 @@ def renew_after_rotation_unix_s(validity: Validity, now_unix_s: float, jitter: f
     """Return when to renew a certificate after a CA rotation.
 
     Args:
-        validity: The certificate's validity period.
         now_unix_s: When the rotation was noticed.
         jitter: Jitter from 0 to 1, which spreads the renewals of many nodes.
     """

@@ -15,8 +15,6 @@ from dray.access.certificate_info import SERVER_RENEWAL_INTERVAL_S, Validity
 from dray.addresses import HostPort
 from dray.node.certificate.core.renewal_timing import format_rough_duration, format_utc_time
 
-__all__ = ["HandshakeResult", "TlsDiagnosis", "diagnose_tls_failure"]
-
 _SKEW_TOLERANCE_S: Final = 3_600.0
 _SET_CLOCK_COMMAND: Final = "`timedatectl set-ntp true`"
 
@@ -26,7 +24,6 @@ class HandshakeResult:
     """The result of a TLS handshake with a scheduler.
 
     Attributes:
-        address: The scheduler's address.
         server_validity: The validity period of its certificate; None if the node does not trust its
             CA.
         is_client_cert_accepted: Whether it accepts the node's certificate.
@@ -64,7 +61,6 @@ def diagnose_tls_failure(
     Args:
         node_validity: The validity period of the node's certificate.
         handshake: The result of a handshake; None if no scheduler responds.
-        now_unix_s: The host's clock.
         is_issued: Whether the cluster's CA issues the certificates, rather than an external CA.
     """
     if handshake is None:
@@ -117,8 +113,6 @@ def _check_clock(
 
     Args:
         validity: The validity period of a certificate that has already been issued.
-        now_unix_s: The clock.
-        age_max_s: The certificate's maximum possible age.
     """
     age_s = now_unix_s - validity.issued_unix_s
     skew_s = min(0.0, age_s) or max(0.0, age_s - age_max_s)

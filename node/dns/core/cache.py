@@ -24,14 +24,6 @@ from typing import Final
 from dray.node.dns.core.resolver import EncodedResponse
 from dray.node.dns.core.zone import DnsClient
 
-__all__ = [
-    "CACHE_BYTES_MAX",
-    "RESPONSES_PER_CLIENT_MAX",
-    "VARIANTS_BYTES_MAX",
-    "ResponseCache",
-    "ResponseTable",
-]
-
 RESPONSES_PER_CLIENT_MAX: Final = 8_192
 CACHE_BYTES_MAX: Final = 64 * 2**20
 VARIANTS_BYTES_MAX: Final = 65_536  # total for one response; a larger one keeps fewer variants
@@ -46,7 +38,6 @@ class _ClientCache:
     """The cached responses of one client identity.
 
     Attributes:
-        responses: The responses.
         sizes_and_zone_keys: The size in bytes and the zone keys of each, in insertion order.
         size_bytes: The total size.
         short_lived_queries: Queries whose responses expire at the next tick.
@@ -93,7 +84,6 @@ class ResponseCache:
         """Cache a response if it is reusable.
 
         Args:
-            asker: The client identity.
             query: The query without its id.
             answer: The response; its variants may have any id.
             is_ahead: Whether it was prefetched.

@@ -9,8 +9,6 @@ from dray.addresses import HostPort
 from dray.node.dns.core.rate_limit import BURST_QUERIES, QUERIES_PER_S
 from dray.node.dns.core.zone import ZoneConfig
 
-__all__ = ["SOCKETS_PER_ADDRESS", "UPSTREAM_TIMEOUT_S", "ServerConfig", "ServerCounts"]
-
 SOCKETS_PER_ADDRESS: Final = 16
 UPSTREAM_TIMEOUT_S: Final = 4.0  # over all upstream servers; client retries join the pending query
 
@@ -20,7 +18,6 @@ class ServerConfig:
     """The DNS server's configuration.
 
     Attributes:
-        zone: The zone's configuration.
         listen: UDP and TCP listen addresses: the node's own on its bridge.
         client_ranges: The node's subnets (CIDR), which may send queries besides the host itself.
         sockets_per_address: UDP sockets that clients are spread over.

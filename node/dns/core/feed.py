@@ -23,8 +23,6 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 
-__all__ = ["DeltaEncoder", "ServiceUpdate", "ViewReplica", "extract_zone_members"]
-
 ServiceUpdate = tuple[ServiceKey, ServiceFacts | None, list[int | EndpointView]]
 """(service, its own addresses or None if it is unpublished, endpoints).
 

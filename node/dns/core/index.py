@@ -14,15 +14,6 @@ from dray.model import EndpointView, FactView, ServiceKey
 from dray.names import dns_label, is_project_name
 from dray.node.dns.core.names import service_short_names
 
-__all__ = [
-    "ServiceEntry",
-    "ServiceIndex",
-    "address_key",
-    "alias_key",
-    "build_service_entry",
-    "name_key",
-]
-
 _K = TypeVar("_K", bound=Hashable)
 
 
@@ -46,7 +37,6 @@ class ServiceEntry:
     """The zone's data for one service.
 
     Attributes:
-        key: The service.
         vip: Its own address; empty without one.
         endpoints: All known ones, by (slot, node id).
         short_names: How it is called in its project.

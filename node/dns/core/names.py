@@ -13,22 +13,6 @@ from typing import Final
 
 from dray.names import dns_label
 
-__all__ = [
-    "NODE_LABEL",
-    "TASKS_LABEL",
-    "ZONE_LABELS",
-    "ZONE_NAME",
-    "Labels",
-    "format_absolute_name",
-    "node_fqdn",
-    "parse_reverse_name",
-    "service_fqdn",
-    "service_short_names",
-    "slot_fqdn",
-    "split_swarm_service_name",
-    "strip_zone_suffix",
-]
-
 Labels = tuple[str, ...]
 
 ZONE_NAME: Final = "dray.internal"

@@ -8,8 +8,6 @@ from __future__ import annotations
 import collections
 from typing import Final
 
-__all__ = ["BURST_QUERIES", "CLIENTS_MAX", "QUERIES_PER_S", "ClientRateLimiter"]
-
 QUERIES_PER_S: Final = 2_000.0  # a few percent of one CPU
 BURST_QUERIES: Final = 5_000.0  # allows a starting client to look up thousands of names
 CLIENTS_MAX: Final = 4_096  # buckets; the least recently used is evicted, which refills it

@@ -19,15 +19,6 @@ from typing import Final
 from dray.addresses import HostPort, is_ip
 from dray.node.dns.core.names import ZONE_NAME
 
-__all__ = [
-    "DNS_PORT",
-    "NAMESERVERS_MAX",
-    "HostResolvConf",
-    "parse_resolv_conf",
-    "render_container_resolv_conf",
-    "select_upstreams",
-]
-
 DNS_PORT: Final = 53
 NAMESERVERS_MAX: Final = 3  # that C libraries read
 SEARCH_DOMAINS_MAX: Final = 6
@@ -86,7 +77,6 @@ def render_container_resolv_conf(
 
     Args:
         servers: Addresses of the node's server.
-        project: The container's project.
         machine_search: The host's search domains, put last.
         dns: Name servers that the service names, for names that are not the cluster's.
         dns_search: Search domains that the service names, in place of the project's; "." for none.

@@ -34,16 +34,6 @@ from dray.node.dns.core.wire import (
 )
 from dray.node.dns.core.zone import DnsClient, LookupResult, SrvRecord, Zone
 
-__all__ = [
-    "RECORD_TTL_S",
-    "RESPONSE_VARIANTS_MAX",
-    "EncodedResponse",
-    "ForwardDecision",
-    "Shuffler",
-    "build_error_response",
-    "resolve",
-]
-
 RECORD_TTL_S: Final = 1  # of every response from the zone
 RESPONSE_VARIANTS_MAX: Final = 64  # cached record orders per response
 ADDRESS_CACHE_SIZE: Final = 65_536  # enough for every endpoint of the largest supported cluster
@@ -84,7 +74,6 @@ class ForwardDecision:
     """The name is outside the zone, so the query goes to an upstream server.
 
     Attributes:
-        query: The query.
         zone_keys: The zone's keys on which that depends.
     """
 
@@ -98,10 +87,6 @@ def resolve(
     """Return the answer to a query, or that it is to be forwarded.
 
     Args:
-        query: The query.
-        zone: The zone as it is now.
-        asker: Who asks.
-        rng: Draws the order of addresses.
         size_bytes_max: Largest answer: see `max_udp_response_bytes`, or the limit of TCP.
     """
     if query.edns is not None and query.edns.version > 0:

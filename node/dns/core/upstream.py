@@ -43,21 +43,6 @@ from dray.node.dns.core.wire import (
     find_ttl_offsets,
 )
 
-__all__ = [
-    "FAILURE_TTL_S",
-    "SERVE_STALE_MAX_AGE_S",
-    "TTL_MAX_S",
-    "RejectionReason",
-    "UpstreamCache",
-    "UpstreamQuestion",
-    "UpstreamResponse",
-    "adapt_response",
-    "build_servfail_response",
-    "encode_upstream_query",
-    "to_upstream_question",
-    "validate_response",
-]
-
 TTL_MAX_S: Final = 300  # caps the upstream's TTL
 TTL_MIN_S: Final = 1
 NEGATIVE_TTL_MAX_S: Final = 30
@@ -113,7 +98,6 @@ class UpstreamResponse:
     Attributes:
         data: The message without EDNS; its id and the case of its question are arbitrary.
         ttl_offsets: The offsets of its TTL fields.
-        code: Its response code.
         ttl_s: How long it is valid.
         source: The server that sent it, for display.
         records: The answer records, if the response may have to be truncated for some clients.
@@ -195,9 +179,7 @@ def adapt_response(
 
     Args:
         kept: The answer to the same question.
-        query: The query.
         ttl_s: For how long it may be kept at most.
-        size_bytes_max: Largest answer.
         turn: How many answers there were before: each begins with another record, if not all fit.
     """
     opt = encode_opt_record(query.edns) if query.edns is not None else b""

@@ -18,32 +18,6 @@ from typing import Final
 
 from dray.node.dns.core.names import Labels
 
-__all__ = [
-    "CLASS_IN",
-    "HEADER_BYTES",
-    "LABEL_BYTES_MAX",
-    "NAME_BYTES_MAX",
-    "OPT_RECORD_BYTES",
-    "TCP_BYTES_MAX",
-    "UDP_BYTES_MAX",
-    "UDP_BYTES_MIN",
-    "Edns",
-    "MalformedQuery",
-    "Query",
-    "RCode",
-    "RType",
-    "Record",
-    "answer_count",
-    "encode_header_only_error",
-    "encode_name",
-    "encode_opt_record",
-    "encode_response",
-    "find_ttl_offsets",
-    "is_truncated",
-    "max_udp_response_bytes",
-    "parse_query",
-]
-
 HEADER_BYTES: Final = 12
 LABEL_BYTES_MAX: Final = 63
 NAME_BYTES_MAX: Final = 255  # on the wire, with the lengths and the root
@@ -120,7 +94,6 @@ class Query:
     """A well-formed query of one question.
 
     Attributes:
-        message_id: Its id.
         flags: Its flags, all 16 bits.
         question: The question's bytes as they came: the answer repeats them with the case of every
             letter, which is what clients with random case (0x20) check.
@@ -272,13 +245,11 @@ def encode_response(
     take them and never ask again over TCP.
 
     Args:
-        query: What is answered.
         code: How it ended.
         answers: Records on the wire.
         authorities: Likewise.
         additional: Likewise; without the OPT record, which is added when the query had one.
         is_authoritative: The answer is the zone's own.
-        size_bytes_max: Largest size.
     """
     opt = encode_opt_record(query.edns, code) if query.edns is not None else b""
     remaining_bytes = size_bytes_max - HEADER_BYTES - len(query.question) - len(opt)

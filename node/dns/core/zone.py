@@ -62,17 +62,6 @@ from dray.node.dns.core.names import (
     strip_zone_suffix,
 )
 
-__all__ = [
-    "HOST_CLIENT",
-    "DnsClient",
-    "LookupResult",
-    "ServiceMatch",
-    "SrvRecord",
-    "Zone",
-    "ZoneChange",
-    "ZoneConfig",
-]
-
 CLIENT_IDENTITIES_MAX: Final = 1_024  # interned client identities; more than a node has services
 # The reason of `select_endpoints` for what the asker cannot see.
 OTHER_NETWORK_REASON: Final = "another network"
@@ -83,7 +72,6 @@ class ZoneConfig:
     """The node and the cluster that the zone is for.
 
     Attributes:
-        node_id: This node.
         ranges: The cluster's ranges, of nodes' subnets and of services, CIDR: reverse names of
             addresses in them are the zone's own and never asked elsewhere.
     """
@@ -130,7 +118,6 @@ class ServiceMatch:
     """A service that a lookup matched, and the selection among its endpoints.
 
     Attributes:
-        service: The service.
         vip: Its own address, when that is the answer; empty: the endpoints are.
         selection: Which endpoints are served to the asker under that name, and why.
     """
@@ -152,9 +139,6 @@ class LookupResult:
         addresses: IPv4 and IPv6 addresses; unique, unless the client is the host.
         weighted_addresses: Addresses, repeated by how often each should come first; empty: equal
             weights.
-        srv_records: SRV records.
-        ptr_targets: PTR targets.
-        matched_services: The services that matched.
         is_node_name: The name is a node's. No key invalidates it, so cache it for at most a second.
     """
 
@@ -267,7 +251,6 @@ class Zone:
         Args:
             labels: The name, absolute; a short name is one that is outside of the zone and that the
                 asker's project, or the zone, has.
-            asker: Who asks.
         """
         found = self._find_name(labels, asker, self._lookup_services)
         if found.exists or not asker.project or not any("_" in label for label in labels):

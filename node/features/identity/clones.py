@@ -22,15 +22,6 @@ from dray.errors import DrayError
 from dray.machine.local_addresses import is_local_address
 from dray.utils.atomic_files import write_file
 
-__all__ = [
-    "CLONE_HINT",
-    "CloneDetector",
-    "HostRecord",
-    "describe_clone",
-    "read_host_record",
-    "write_host_record",
-]
-
 RETRY_INTERVAL_S: Final = 1.0
 # An idle copy keeps asking, so that the cluster keeps reporting it.
 CLONE_POLL_INTERVAL_S: Final = 10.0
@@ -49,7 +40,6 @@ class HostRecord:
 
     Attributes:
         boot_id: Its kernel's boot id.
-        address: Its advertised IP address.
         original: IP address of the node of which this directory is a copy; empty: it is none.
     """
 
@@ -87,13 +77,9 @@ class CloneDetector:
 
     Attributes:
         directory: The node's data directory.
-        node_name: The node's name.
-        this_host: This host.
         gossip_port: The node's gossip port.
         query_original_address: Returns the address of another host that runs as this node; empty:
             there is none; None: no leader responds.
-        clock: The clocks.
-        log: The log.
     """
 
     directory: Path

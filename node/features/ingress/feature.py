@@ -45,7 +45,6 @@ class AccessLogTailer:
         Args:
             run_dir: The daemon's tmpfs directory.
             view: Returns the gossip view, which maps addresses to tasks.
-            clock: Times the polling.
         """
         self._log_path = run_dir / Path(FOLDER).name / REQUESTS
         self._get_view = view

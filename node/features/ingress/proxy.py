@@ -37,8 +37,6 @@ from dray.node.features.ingress.core.isolation import (
 from dray.utils.atomic_files import write_file
 from dray.utils.http_client import HttpError, connect, send_request
 
-__all__ = ["ProxyConfigurator"]
-
 RETRY_INTERVAL_S: Final = 1.0
 RESTART_POLL_INTERVAL_S: Final = 1.0
 LOAD_TIMEOUT_S: Final = 30.0  # thousands of routes and certificates take a while
@@ -58,9 +56,7 @@ class ProxyConfigurator:
 
         Args:
             run_dir: The daemon's tmpfs directory.
-            data_dir: Its data directory.
             resolver: Returns the address of the node's DNS server.
-            clock: For retry delays.
             log: Gets a line when the proxy rejects its configuration.
         """
         self._config_path = run_dir / Path(FOLDER).name / CONFIG

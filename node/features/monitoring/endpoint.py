@@ -28,8 +28,6 @@ from dray.node.system.signals import cancel_and_discard
 from dray.utils.http_client import Transport
 from dray.utils.http_server import Request, Response, serve_request
 
-__all__ = ["MetricsEndpoints", "serve_requests"]
-
 DEBOUNCE_S: Final = 0.2
 RETRY_INTERVAL_S: Final = 5.0
 REQUEST_TIMEOUT_S: Final = 30.0  # for the request, the leader's response and sending it

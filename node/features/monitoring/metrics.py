@@ -31,8 +31,6 @@ from dray.node.agent.core.task import TaskState
 from dray.node.dns.core.config import ServerCounts
 from dray.node.features.monitoring.core import containers
 
-__all__ = ["NodeMetrics"]
-
 
 @dataclasses.dataclass(frozen=True, kw_only=True, eq=False)
 class NodeMetrics(Collector):

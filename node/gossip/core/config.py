@@ -11,8 +11,6 @@ from dray.node.gossip.core.wire.binary import MalformedData, WireError
 from dray.node.gossip.core.wire.datagrams import decode_datagram, encode_datagram
 from dray.node.gossip.core.wire.messages import PiggybackOnly, SenderHeader
 
-__all__ = ["NodeIdentity", "SwimParameters"]
-
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:

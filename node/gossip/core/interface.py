@@ -20,38 +20,6 @@ from typing import Final, Protocol, TypeAlias
 from dray.model import FactKey, FactView, FaultKind, Member, ReachKind, WitnessEvidence
 from dray.names import NodeId
 
-__all__ = [
-    "DATAGRAM_BYTES_MAX",
-    "STREAM_MESSAGE_BYTES_MAX",
-    "ArmTimer",
-    "DatagramReceived",
-    "EchoRepliesStopped",
-    "Effect",
-    "Event",
-    "EvidenceChanged",
-    "FactRefused",
-    "GossipAddress",
-    "GossipCore",
-    "GossipCounters",
-    "JoinCluster",
-    "LeaveCluster",
-    "LoopLagged",
-    "MemberChanged",
-    "OpenStream",
-    "PublishFact",
-    "RemoveMembers",
-    "Rng",
-    "SendDatagram",
-    "SendStreamResponse",
-    "StartTcpProbe",
-    "StreamReceived",
-    "TcpProbeFinished",
-    "TimerFired",
-    "TimerKey",
-    "ViewChanged",
-    "WallClockRead",
-]
-
 # With its seal (30 bytes, `sealing`) and IP and UDP headers it has below 1,240: fits every path
 # with VXLAN or WireGuard on it without fragments.
 DATAGRAM_BYTES_MAX: Final = 1_160

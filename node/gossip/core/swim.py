@@ -106,8 +106,6 @@ from dray.node.gossip.core.wire.rumours import (
     rumour_from_member,
 )
 
-__all__ = ["SwimCore"]
-
 BROADCAST_TIMER: Final = "spread"
 JOIN_TIMER: Final = "join"
 PARTITION_HEAL_TIMER: Final = "heal"
@@ -138,7 +136,6 @@ class SwimCore:
         Args:
             identity: Who it is, in this life.
             parameters: The same on all nodes.
-            rng: Its own generator.
             first_sequence: Number of its first view: above those of a core that it replaces.
         """
         self._identity = identity

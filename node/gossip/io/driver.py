@@ -45,8 +45,6 @@ from dray.node.gossip.io import sockets
 from dray.node.gossip.io.sockets import EchoSocket
 from dray.node.system.signals import cancel_and_discard
 
-__all__ = ["GossipIoDriver", "TrafficCounters"]
-
 DATAGRAMS_PER_READ_MAX: Final = 64  # datagrams read before the loop does other work
 ACCEPT_BATCH_MAX: Final = 16  # likewise, connections: a starved daemon has its datagrams, too
 RECEIVED_BYTES_MAX: Final = 65_536
@@ -67,9 +65,7 @@ class TrafficCounters:
     """Traffic counters since the start.
 
     Attributes:
-        datagrams_sent: Datagrams.
         sent_bytes: Of them, as UDP payload.
-        datagrams_received: Datagrams.
         received_bytes: Of them.
         undecryptable_dropped: Datagrams and messages that did not open: wrong key, another cluster,
             replay, junk.

@@ -119,8 +119,6 @@ class GossipService:
         """Set gossip up; `run` starts it.
 
         Args:
-            config: Who and where.
-            rng: Seeds the core's own generator.
             log: Gets a line for each member that dies or returns.
             keys: The keyring, if it is known. Without one `run` waits for `set_keyring`, but at a
                 loopback address, where it does not seal.

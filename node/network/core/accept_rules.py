@@ -27,17 +27,6 @@ from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME, AddressLayout
 from dray.node.network.core.wireguard import INTERFACE_PREFIX
 
-__all__ = [
-    "DOCKER_NFT_TABLE",
-    "DOCKER_RAW_CHAIN",
-    "find_dray_rule_handles",
-    "find_dray_rules",
-    "plan_accept_rules",
-    "plan_mesh_accept_rules",
-    "plan_wireguard_accept_rule",
-    "select_forward_chain",
-]
-
 DOCKER_NFT_TABLE: Final = "docker-bridges"  # of Docker's nftables backend
 DOCKER_RAW_CHAIN: Final = "raw-PREROUTING"
 _DOCKER_FORWARD_CHAIN: Final = f"filter-forward-in__{BRIDGE_NAME}"

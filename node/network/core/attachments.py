@@ -19,15 +19,6 @@ from dray.node.network.core.ipam import (
 from dray.node.network.core.table.isolation import TaskFirewallInfo, derive_mac_address
 from dray.node.network.core.table.load_balancing import NodePort
 
-__all__ = [
-    "AttachedTask",
-    "Attachments",
-    "adopt_address",
-    "parse_attachments",
-    "release_address",
-    "serialize_attachments",
-]
-
 _FILE_FORMAT_VERSION: Final = 1
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, Generic, TypeVar
 
-__all__ = ["BusyPortTracker"]
-
 BUSY_AFTER_S: Final = 3.0  # outlasts an exiting process, or a short connection from that port
 FORGET_AFTER_S: Final = 120.0  # a port that is still wanted is claimed at least every minute
 

@@ -99,7 +99,6 @@ class CheckBackoff:
         """Return the seconds until the next check may start.
 
         Args:
-            took_s: How long the check took.
             is_calm: No change was pending before the check, so it had to wait for one.
             is_well: The check found no problem.
         """

@@ -100,13 +100,7 @@ def gateway_address_of(subnet: str) -> str:
 def allocate_address(
     pool: AddressPool, task_id: TaskId, now_unix_s: float
 ) -> AddressAllocation | NoFreeAddress:
-    """Return an address for a task; it keeps one that it has.
-
-    Args:
-        pool: The state.
-        task_id: The task.
-        now_unix_s: Wall clock.
-    """
+    """Return an address for a task; it keeps one that it has."""
     if held := pool.addresses_by_task.get(task_id):
         return AddressAllocation(pool, held)
     address = _next_free_address(pool, now_unix_s) or _oldest_reusable_address(pool, now_unix_s)

@@ -16,17 +16,6 @@ from dray.node.network.core.observed import Route
 from dray.node.network.core.plan import UNREACHABLE_ROUTE_METRIC
 from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME
 
-__all__ = [
-    "IPV6_MTU_MIN",
-    "ROUTER_ADDRESS",
-    "TunnelEntries",
-    "list_bridge_commands",
-    "list_container_commands",
-    "list_router_advertisement_users",
-    "plan_tunnel_entries",
-    "wants_ipv6",
-]
-
 IPV6_MTU_MIN: Final = 1_280  # bytes; the kernel removes IPv6 from an interface with less
 ROUTER_ADDRESS: Final = "fe80::1"  # of the bridge
 _NEXT_HOP_RANGE: Final = "fe80::/96"

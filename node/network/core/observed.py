@@ -11,24 +11,6 @@ from typing import Final, TypeAlias, cast
 
 from dray.errors import PeerMisbehaved
 
-__all__ = [
-    "DockerNetwork",
-    "Link",
-    "ObservedNetwork",
-    "Route",
-    "find_detached_container_veths",
-    "find_links_with_address",
-    "find_unbridged_veths",
-    "parse_fdb",
-    "parse_iptables_rules",
-    "parse_links",
-    "parse_neighbours",
-    "parse_nft_chains",
-    "parse_nft_set_elements",
-    "parse_routes",
-    "read_underlay_mtu",
-]
-
 _Json: TypeAlias = "Mapping[str, object]"
 _NFT_CHAIN_PATTERN: Final = re.compile(r"^\tchain (\S+) \{\n(.*?)^\t\}", re.MULTILINE | re.DOTALL)
 _NFT_ELEMENTS_PATTERN: Final = re.compile(r"elements = \{(.*?)\}", re.DOTALL)
@@ -39,7 +21,6 @@ class Link:
     """An interface.
 
     Attributes:
-        name: Its name.
         kind: "bridge", "vxlan", "veth" …; empty for hardware.
         mtu: Largest packet, bytes.
         is_up: Whether it is set up.
@@ -290,7 +271,6 @@ def find_detached_container_veths(
     """Return the interfaces of containers that are in no bridge.
 
     Args:
-        links: All interfaces.
         ends: The kernel's numbers of the host's ends of the containers' interfaces.
     """
     return tuple(sorted(link.name for link in find_unbridged_veths(links) if link.index in ends))

@@ -119,8 +119,6 @@ def plan_network_repairs(
     afterwards.
 
     Args:
-        config: The desired network.
-        observed: The host's current state.
         path_mtus: Path MTUs in bytes, by peer subnet, where they are below the interface MTU.
     """
     blocked = tuple(_find_blockers(config, observed))

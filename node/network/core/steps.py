@@ -6,8 +6,6 @@ import enum
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["ENCAPSULATION_BYTES", "RepairStep", "RepairStepKind"]
-
 ENCAPSULATION_BYTES: Final = 50  # of the tunnel: IPv4 20, UDP 8, VXLAN 8, Ethernet 14
 
 

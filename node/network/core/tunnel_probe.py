@@ -9,8 +9,6 @@ from typing import Final
 from dray.node.network.core.ipam import gateway_address_of
 from dray.node.network.core.plan import VXLAN_VNI, derive_tunnel_mac
 
-__all__ = ["encapsulate_ping"]
-
 _VXLAN_HEADER: Final = struct.pack("!II", 1 << 27, VXLAN_VNI << 8)  # RFC 7348
 _ETHERTYPE_IPV4: Final = b"\x08\x00"
 _IPV4_HEADER: Final = struct.Struct("!BBHHHBBH4s4s")

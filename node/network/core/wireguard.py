@@ -38,27 +38,6 @@ from dray.node.network.core.mesh.routing import (
 from dray.node.network.core.observed import Link, Route
 from dray.node.network.core.table.ruleset import TUNNEL_NAME
 
-__all__ = [
-    "GUARD_TABLE_NAME",
-    "INTERFACE_NAMES",
-    "INTERFACE_PREFIX",
-    "PLAIN_PROBE_MARK",
-    "ROUTING_TABLE",
-    "WIREGUARD_BYTES",
-    "ObservedWireGuard",
-    "WireGuardInterface",
-    "WireGuardStep",
-    "WireGuardStepKind",
-    "describe_tunnel_ports",
-    "get_interface_name",
-    "list_key_numbers",
-    "list_tunnel_ports",
-    "parse_wireguard_dump",
-    "plan_wireguard",
-    "plan_wireguard_removal",
-    "render_guard_table",
-]
-
 WIREGUARD_BYTES: Final = 60  # IPv4 20, UDP 8, WireGuard 32
 INTERFACE_PREFIX: Final = "dray-wg"
 INTERFACE_NAMES: Final = (f"{INTERFACE_PREFIX}0", f"{INTERFACE_PREFIX}1")

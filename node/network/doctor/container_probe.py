@@ -24,8 +24,6 @@ from dray.node.network.core.table.ruleset import BRIDGE_NAME, NFT_TABLE_NAME, Ad
 from dray.node.network.linux.ping import probe_path_mtus
 from dray.utils.programs import PIPE, RunningProgram, start_program
 
-__all__ = ["ContainerProbeResult", "probe_as_container"]
-
 PROBE_INTERFACE_NAME: Final = "dray-test"
 PROBE_TIMEOUT_S: Final = 20.0
 DNS_ATTEMPTS: Final = 3
@@ -57,9 +55,7 @@ def probe_as_container(
     """Return what a container of this node reaches; blocks.
 
     Args:
-        layout: The node's addresses.
         gateways: Nodes' addresses in their subnets, to ping.
-        packet_bytes: Size of the largest packet.
         taken: Addresses of containers.
 
     Raises:

@@ -37,17 +37,6 @@ from dray.node.network.core.table.ruleset import BRIDGE_NAME, TUNNEL_NAME
 from dray.node.network.linux.removal import remove_empty_chain
 from dray.utils.atomic_files import write_file
 
-__all__ = [
-    "HostChanges",
-    "configure_container",
-    "configure_router",
-    "configure_tunnel",
-    "is_ipv6_enabled",
-    "read_changes",
-    "record_changes",
-    "undo_changes",
-]
-
 _SETTINGS: Final = Path("/proc/sys/net/ipv6/conf")
 _RECORD_NAME: Final = "ipv6-host.json"
 _IP6TABLES: Final = ("ip6tables", "-w", "5")

@@ -23,8 +23,6 @@ from dray.node.network.ipv6 import proxy_child
 from dray.node.network.linux.port_claims import PortClaim
 from dray.node.system.systemd import start_detached
 
-__all__ = ["PortProxyClient", "has_host_ipv6", "stop_port_proxy"]
-
 SOCKET_NAME: Final = "ipv6-ports"
 RESPONSE_TIMEOUT_S: Final = 5.0  # writes of the IPv4 table wait meanwhile
 _SCOPE_DESCRIPTION: Final = "dray proxy for IPv6 clients of published ports"

@@ -24,8 +24,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-__all__ = ["PortProxy", "derive_source_address"]
-
 CONNECTIONS_MAX: Final = 16_384  # TCP connections, with two descriptors each; more are reset
 UDP_FLOWS_MAX: Final = 8_192  # past it, the flow that was idle longest is dropped
 UDP_IDLE_TIMEOUT_S: Final = 120.0  # as in the kernel's connection tracking

@@ -79,7 +79,6 @@ def apply_steps(steps: Sequence[RepairStep], forward_chain: str) -> None:
     """Apply the kernel steps of a plan, in the order of `_STEP_ORDER`.
 
     Args:
-        steps: What to do.
         forward_chain: `ObservedNetwork.forward_chain`.
 
     Raises:

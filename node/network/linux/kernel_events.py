@@ -17,8 +17,6 @@ from dray.node.network.core.netlink import MESSAGE_HEADER
 from dray.node.network.linux.nft import NETLINK_NETFILTER
 from dray.node.system.signals import wait_at_most
 
-__all__ = ["NetworkWatcher"]
-
 _SOL_NETLINK: Final = 270
 _ADD_MEMBERSHIP: Final = 1
 _RTNLGRP_LINK: Final = 1

@@ -9,8 +9,6 @@ from typing import Final
 
 from dray.node.network.core.netlink import encode_request, iter_messages, parse_errno
 
-__all__ = ["RECEIVE_BYTES_MAX", "dump_table"]
-
 RECEIVE_BYTES_MAX: Final = 65_536  # the kernel sends at most half of that
 # linux/netlink.h
 _NLM_F_DUMP: Final = 0x300

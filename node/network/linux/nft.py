@@ -29,8 +29,6 @@ from dray.node.network.core.table.state import keep_base_chains
 from dray.node.network.linux import nft_child
 from dray.utils.programs import start_program, wait_for_exit
 
-__all__ = ["NETLINK_NETFILTER", "NftClient"]
-
 NETLINK_NETFILTER: Final = nft_child.NETLINK_NETFILTER
 _LIBRARY: Final = "libnftables.so.1"
 _OUTPUT_STATELESS_FLAG: Final = 1 << 2  # NFT_CTX_OUTPUT_*: no counters and the like

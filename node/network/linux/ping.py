@@ -13,14 +13,6 @@ from dray.errors import FailedPrecondition
 from dray.node.core.icmp import PACKET_BYTES_MIN, build_echo_request, parse_echo_reply
 from dray.node.system.signals import wait_at_most
 
-__all__ = [
-    "PROBE_BYTES_MIN",
-    "mtu_probe_sizes",
-    "open_icmp_socket",
-    "open_pinger",
-    "probe_path_mtus",
-]
-
 PING_ATTEMPTS: Final = 3
 PING_TIMEOUT_S: Final = 0.7  # after each try; a round trip around the world takes half of it
 _REPLIES_PER_READ_MAX: Final = 256  # read in one turn of the event loop
@@ -50,7 +42,6 @@ async def probe_path_mtus(
     pings. Takes one round trip where the largest passes, at most `(ECHO_TRIES + 2) * ECHO_WAIT_S`.
 
     Args:
-        addresses: Whom to ping.
         largest: Size of the largest packet that is of interest, with its headers.
         opened: A raw ICMP socket of another network namespace to use; it is closed.
 

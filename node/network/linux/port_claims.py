@@ -17,8 +17,6 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["CLAIMS_MAX", "PortClaim", "PortClaims"]
-
 CLAIMS_MAX: Final = 4_096  # sockets, one a port
 _SOCKET_TYPES: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 _WILDCARD_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - a published port answers on every address
@@ -52,8 +50,6 @@ class PortClaims:
         """Claim a port for an owner; return why that failed, or an empty text.
 
         Args:
-            claim: The port.
-            owner: Whose it is to be.
             takes_over: Claim it also while another program listens on it; it stays claimed.
         """
         with self._lock:

@@ -24,8 +24,6 @@ from dray.node.network.linux import kernel
 from dray.node.network.linux.kernel import remove_tunnel_from_trusted_zone
 from dray.node.network.linux.wireguard import remove_wireguard
 
-__all__ = ["remove_empty_chain", "remove_host_network_config"]
-
 _DRAY_LINK_KINDS: Final = {TUNNEL_NAME: "vxlan", BRIDGE_NAME: "bridge"}
 
 

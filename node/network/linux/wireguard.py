@@ -35,17 +35,6 @@ from dray.node.network.core.wireguard import (
 from dray.node.network.linux.kernel import set_sysctl
 from dray.node.system.systemd import start_detached
 
-__all__ = [
-    "apply_steps",
-    "list_guard_table",
-    "read_endpoints",
-    "read_state",
-    "remove_wireguard",
-    "set_endpoints",
-    "tune_tunnel",
-    "write_guard_table",
-]
-
 _INTERFACES: Final = Path("/sys/class/net")
 _GRO_TIMEOUT_NS: Final = 100_000  # 20 µs gains half as much, 400 µs no more
 

@@ -41,7 +41,6 @@ class HostReading:
         at_s: When, monotonic.
         cpus: Logical CPUs.
         cpu_busy_s: Busy time of all CPUs together since the boot.
-        memory_total_bytes: Memory.
         memory_available_bytes: Memory that can be allocated without swapping.
         pids: Processes.
         pids_max: Limit of processes.

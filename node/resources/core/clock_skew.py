@@ -13,8 +13,6 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-__all__ = ["MESSAGE_DELAY_MAX_S", "SKEW_MAX_S", "ClockSkewEstimator"]
-
 SKEW_MAX_S: Final = 2.0  # tolerated offset; NTP keeps it far below
 MESSAGE_DELAY_MAX_S: Final = 2.0  # assumed limit for the delay of a message that is not a response
 _CLOCK_STEP_BACK_MIN_S: Final = 60.0  # no message is this late: the scheduler's clock was corrected

@@ -14,8 +14,6 @@ from typing import Final, NamedTuple
 
 from dray.model import NetworkMount
 
-__all__ = ["MOUNTS_MAX", "parse_network_mounts"]
-
 MOUNTS_MAX: Final = 64
 """Mounts that are reported; a network one that lies beyond counts as local, with all below it."""
 

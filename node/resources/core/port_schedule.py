@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-__all__ = ["PortPollSchedule"]
-
 POLLS_PER_ROUND_MAX: Final = 32  # of one measurement; the most overdue containers come first
 # Until this age a container is read at least every `NEW_CONTAINER_INTERVAL_MAX_S`.
 NEW_CONTAINER_AGE_S: Final = 1_800.0

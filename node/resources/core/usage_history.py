@@ -12,8 +12,6 @@ from typing import Final, NamedTuple
 from dray.model import SlotKey
 from dray.views import SlotUsage, UsageHistory, UsageQuery, UsageSeries
 
-__all__ = ["BUCKETS_MAX", "BUCKET_DURATION_S", "TRACKED_SLOTS_MAX", "UsageRecorder", "UsageSample"]
-
 BUCKET_DURATION_S: Final = 60.0
 BUCKETS_MAX: Final = 60
 # Twice the tasks of a node: the last of an hour's deployments and jobs.

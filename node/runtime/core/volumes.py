@@ -96,7 +96,6 @@ def plan_volumes(
     """Return the volumes of a task; refused if the leader did not send one.
 
     Args:
-        mounts: The mounts of the spec.
         parts: The volumes of its project, with full names and drivers, and which may be created.
         cluster_id: The cluster, for the labels of created volumes.
     """
@@ -152,9 +151,6 @@ def filter_removable_volumes(
 
     Args:
         names: Docker names of volumes to remove.
-        volumes: The engine's volumes.
-        project: The project.
-        cluster_id: The cluster.
     """
     wanted = frozenset(names)
     owner_labels = {(LABEL_VOLUME_CLUSTER, str(cluster_id)), (LABEL_VOLUME_PROJECT, project)}

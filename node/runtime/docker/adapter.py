@@ -126,8 +126,6 @@ from dray.node.runtime.processes import DEFAULT_PIDS_MIN, watch_process_exit
 from dray.utils.backoff import Backoff
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
-__all__ = ["DockerRuntime", "concurrent_start_limit"]
-
 RESPONSE_TIMEOUT_S: Final = 60.0  # a start on a busy disk takes seconds, not minutes
 INSPECT_INTERVAL_S: Final = 300.0  # while waiting for an end without events
 REMOVAL_POLL_BACKOFF: Final = Backoff(first_s=0.02, max_s=1.0)
@@ -173,7 +171,6 @@ class DockerRuntime:
         """Set the engine's socket; nothing is sent yet.
 
         Args:
-            socket_path: Its Unix socket.
             answer_timeout_s: Timeout for the response to a call.
             pull_silence_max_s: Seconds without data from a registry after which a pull is refused.
             own_login: Tried when a registry refuses a project's credentials; None: nothing is.

@@ -28,15 +28,6 @@ from dray.node.runtime.docker.core.create_request import API_VERSION_MIN, ApiVer
 from dray.node.runtime.docker.core.errors import to_single_line
 from dray.node.runtime.docker.http import EngineSocket, EngineStream
 
-__all__ = [
-    "API_VERSION_MAX",
-    "CONCURRENT_CALLS_MAX",
-    "EngineApiError",
-    "EngineClient",
-    "quote_path_segment",
-    "select_api_version",
-]
-
 # Twice what keeps a small host's engine busy with starts.
 CONCURRENT_CALLS_MAX: Final = 16
 # The newest one whose responses this code was written for.
@@ -68,7 +59,6 @@ class EngineClient:
         """Set the engine's socket; nothing is sent yet.
 
         Args:
-            path: Its Unix socket.
             answer_timeout_s: Timeout for the response to a call, and for the start of a stream.
         """
         self._socket = EngineSocket(path, answer_timeout_s)
@@ -91,7 +81,6 @@ class EngineClient:
         Args:
             method: GET, POST or DELETE.
             path: Below the API's version: "/info"; names in it are quoted by `quote_path_segment`.
-            query: Parameters.
             body: Sent as JSON.
             blames_request: A status >= 500 is a refusal too: the engine responds so when it cannot
                 create or start a container, whoever is to blame.

@@ -21,8 +21,6 @@ from dray.node.runtime.listener import RECONNECTED_EVENT, EventListener
 from dray.node.system.signals import cancel_and_discard
 from dray.utils.backoff import Backoff
 
-__all__ = ["EventHub", "wait_for_event"]
-
 RECONNECT_BACKOFF: Final = Backoff(first_s=0.05, max_s=2.0)
 OOM_EVENT_WAIT_S: Final = 0.3  # the event may come after the container's end
 OOM_HISTORY_MAX: Final = 1_000
@@ -44,7 +42,6 @@ class EventHub:
 
         Args:
             connect: Opens the engine's stream.
-            sleep: Waits between two attempts to connect.
             cache: Updated with every event, and cleared when the stream is lost.
         """
         self._connect = connect

@@ -23,8 +23,6 @@ from dray.errors import DeadlineExceeded, PeerMisbehaved, Unavailable
 from dray.node.runtime.docker.core.create_request import JsonObject
 from dray.node.system.signals import cancel_and_discard
 
-__all__ = ["CHUNK_BYTES_MAX", "EngineSocket", "EngineStream"]
-
 CHUNK_BYTES_MAX: Final = 64 * 1024
 ERROR_BODY_BYTES_MAX: Final = 64 * 1024
 LINE_BYTES_MAX: Final = 1024 * 1024  # an event carries all labels of its container
@@ -209,7 +207,6 @@ class EngineSocket:
     """Sends requests to the engine behind one Unix socket.
 
     Attributes:
-        path: The socket.
         answer_timeout_s: Timeout for the response headers.
     """
 
@@ -234,7 +231,6 @@ class EngineSocket:
             method: GET, HEAD, POST, PUT or DELETE.
             target: Path and query.
             body: Sent as JSON.
-            headers: Further headers.
             upload: A body of unknown length, in place of `body`. The response may come before its
                 end.
             answer_timeout_s: Replaces the socket's own.

@@ -128,10 +128,7 @@ async def load_image(
     """Load an image, unless the engine has it; see `Runtime.load_image`.
 
     Args:
-        client: The engine.
-        reference: The image's name.
         image_id: Its id on the host that it comes from.
-        chunks: The archive.
         loaded: The engine's own ids of images loaded before, by name and expected id; updated.
     """
     before = await _find_image_id(client, reference)

@@ -19,8 +19,6 @@ from typing import BinaryIO, Final
 from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
 from dray.node.runtime.interface import LogStream
 
-__all__ = ["LogExtent", "LogRecord", "read_records", "scan_log"]
-
 BLOCK_BYTES: Final = 256 * 1024  # two records of 16 KiB, even if all their bytes are escaped
 _RECORD_START: Final = b'{"log":"'  # quotes within a record's text are escaped
 

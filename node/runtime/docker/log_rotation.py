@@ -24,8 +24,6 @@ from dray.node.runtime.docker.storage import HELPER_LABELS
 from dray.node.runtime.docker.streams import open_logs
 from dray.node.runtime.interface import ContainerRequest, LogQuery
 
-__all__ = ["LogDefaults", "is_log_rotated"]
-
 FIRST_LINE_DELAY_MAX_NS: Final = 1_000_000_000  # after the start, in a log that counts as complete
 
 
@@ -90,7 +88,6 @@ async def is_log_rotated(client: EngineClient, details: EngineJson) -> bool:
     so it counts as complete only if it begins at the container's start.
 
     Args:
-        client: The engine.
         details: The response of `GET /containers/{id}/json`.
     """
     if (files := find_rotated_files(details)) is None:

@@ -34,17 +34,6 @@ from dray.node.runtime.interface import ExecRequest, LogChunk, LogQuery, LogStre
 from dray.node.system.signals import wait_at_most
 from dray.utils.backoff import Backoff
 
-__all__ = [
-    "DockerExec",
-    "filter_by_time",
-    "open_archive",
-    "open_exec",
-    "open_logs",
-    "read_multiplexed_log",
-    "read_tty_log",
-    "send_archive",
-]
-
 _LOG_STREAM_BY_NUMBER: Final = {1: LogStream.STDOUT, 2: LogStream.STDERR}
 _LOG_FRAME_BYTES_MAX: Final = 16 * 1024 * 1024  # drivers cut lines at 16 KiB; a sanity check
 _LOG_PART_BYTES: Final = 16 * 1024  # Docker cuts a longer line into parts of this size

@@ -22,8 +22,6 @@ from typing import Final
 
 from dray.utils.polling import poll_blocking
 
-__all__ = ["PassStart", "begin_pass", "compute_signature", "has_reliable_ctime"]
-
 _SETTLE_NS: Final = 1_000_000_000
 _NS_PER_S: Final = 1_000_000_000
 _RELIABLE_FS_TYPES: Final = frozenset({"ext2", "ext3", "ext4", "xfs", "btrfs", "f2fs"})

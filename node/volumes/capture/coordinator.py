@@ -80,10 +80,8 @@ async def capture_directories(
     """Copy directories as they all were at one instant, as if the power had failed then.
 
     Args:
-        sources: The directories.
         runtime: Lists the containers that can write to them.
         pauses: The agent's registry.
-        clock: Times the back-off between final passes.
         pause_timeout_s: The longest that a container stays paused.
         on_progress: Gets the bytes done and their total; a total of 0 is unknown.
 

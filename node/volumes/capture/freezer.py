@@ -23,8 +23,6 @@ from dray.node.volumes.capture.mounts import is_within, read_mounts
 from dray.utils.processes import start_process, stop_process
 from dray.utils.programs import PIPE
 
-__all__ = ["Freezer", "PauseReport", "find_cgroup", "start_freezer"]
-
 GUARD_START_TIMEOUT_S: Final = 30.0
 GUARD_EXIT_TIMEOUT_S: Final = 2.0  # after that the daemon kills it and thaws by itself
 _SYSTEMD_SCOPE_DESCRIPTION: Final = "dray: thaws containers after the pause of a backup"

@@ -21,8 +21,6 @@ import sys
 import time
 from typing import Final
 
-__all__ = ["FROZEN_SUFFIX", "THAWED_SUFFIX", "main", "thaw_recorded"]
-
 FROZEN_SUFFIX: Final = ".frozen"
 THAWED_SUFFIX: Final = ".thawed"
 _FREEZE_POLL_INTERVAL_S: Final = 0.001

@@ -28,8 +28,6 @@ from dray.node.volumes.capture.mounts import find_mount, is_within, read_mounts
 from dray.node.volumes.tree import FileTree, is_portable_xattr, remove_tree, wrap_file_errors
 from dray.volume_archive.entries import FileEntry, FileKind
 
-__all__ = ["ConcurrentChangeError", "Mirror"]
-
 # A container has removed or replaced the file, or one of its extended attributes.
 _CHANGED_ERRNOS: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENODATA, errno.ESTALE)
 _ENTRY_BYTES: Final = 16 * 1024  # charged for each new file, so that space is checked regularly
@@ -47,7 +45,6 @@ class _Pass:
     Attributes:
         start: When it began.
         source: The directory.
-        copy: Its copy.
         size_bytes: The size of the files seen so far.
         first_links: For each file with hard links, by device, inode and ctime: its first path, and
             whether that was unchanged.

@@ -6,8 +6,6 @@ import os
 import re
 from dataclasses import dataclass
 
-__all__ = ["MountPoint", "find_mount", "is_within", "read_mounts"]
-
 
 @dataclass(frozen=True, slots=True)
 class MountPoint:

@@ -20,8 +20,6 @@ from dray.node.volumes.capture.freezer import find_cgroup
 from dray.node.volumes.capture.guard import FROZEN_SUFFIX, THAWED_SUFFIX, thaw_recorded
 from dray.utils.polling import poll
 
-__all__ = ["Pause", "PauseRegistry"]
-
 PAUSES_MAX: Final = 64  # that are remembered, in memory and on the disk
 RECOVERY_S: Final = 1.0  # after a thaw, in which a container works off the requests that waited
 SETTLE_TIMEOUT_S: Final = 30.0  # for tasks that are starting or stopping
@@ -34,7 +32,6 @@ class Pause:
 
     Attributes:
         record: The path of its record, without the suffix; see `guard`.
-        container_ids: The containers.
         projects: Their projects, whose other health checks may depend on them.
         started_unix_s: When it began.
         ended_unix_s: When it ended; infinite until then.
@@ -75,7 +72,6 @@ class PauseRegistry:
 
         Args:
             directory: Holds the records of pauses; created when it is needed.
-            clock: Dates pauses.
             is_in_transition: Returns whether the task of a container id is starting or stopping.
         """
         self.lock = asyncio.Lock()

@@ -25,8 +25,6 @@ from dray.node.volumes.capture.mounts import is_within
 from dray.node.volumes.tree import wrap_file_errors
 from dray.volume_archive.entries import display_path
 
-__all__ = ["Copier", "main"]
-
 LIVE_PASSES_MAX: Final = 6
 _SHORT_PASS_S: Final = 0.02  # another pass would not shorten the pause noticeably
 _SHRINK_FACTOR_MAX: Final = 0.8  # passes go on while each takes less than this of the previous

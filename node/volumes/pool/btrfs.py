@@ -14,21 +14,6 @@ from typing import Final
 
 from dray.node.volumes.staging import sync_file_system
 
-__all__ = [
-    "Subvolume",
-    "create_snapshot",
-    "create_subvolume",
-    "delete_subvolume",
-    "grow_to_device",
-    "is_btrfs",
-    "is_unchanged",
-    "measure_chunks",
-    "measure_space",
-    "read_subvolume",
-    "sync",
-    "sync_directory",
-]
-
 _RESIZE: Final = 0x50009403
 _SUBVOL_CREATE: Final = 0x5000940E
 _SNAP_DESTROY: Final = 0x5000940F
@@ -47,7 +32,6 @@ class Subvolume:
     """The identity and state of a subvolume.
 
     Attributes:
-        uuid: Its identity.
         parent_uuid: That of the subvolume that it is a snapshot of.
         is_received: A `btrfs receive` has completed it, and it is read-only.
         ctransid: The transaction that last changed a file; a snapshot inherits it.

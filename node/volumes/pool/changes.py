@@ -15,8 +15,6 @@ from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import ChangeKind
 from dray.node.volumes.pool.replacement import Replacements
 
-__all__ = ["lock_volumes"]
-
 
 @contextlib.asynccontextmanager
 async def lock_volumes(

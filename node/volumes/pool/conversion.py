@@ -25,8 +25,6 @@ from dray.node.volumes.pool.records import Change, ChangeKind
 from dray.node.volumes.pool.replacement import ORPHAN_SUFFIX, Replacements
 from dray.node.volumes.transfers import copy_directory, remove_directory
 
-__all__ = ["Conversions"]
-
 _TEMPORARY_SUFFIX: Final = ".dray-conversion"  # of the volume in which a plain copy is made
 _TEMPORARY_LABELS: Final = {"dray.conversion": "true"}
 _MOVED_SUFFIX: Final = ".dray-moved"  # of a plain volume's directory, so that nothing mounts it

@@ -12,8 +12,6 @@ from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.directories import parse_userns_offset
 from dray.node.volumes.pool.pool import Pool
 
-__all__ = ["LABEL_POOL", "EngineVolumes"]
-
 LABEL_POOL: Final = "dray.pool"
 
 

@@ -15,8 +15,6 @@ from dray.errors import FailedPrecondition
 from dray.node.volumes.pool import btrfs
 from dray.utils.polling import poll_blocking
 
-__all__ = ["allocate", "create_file", "expand", "mount", "unmount"]
-
 RELEASE_TIMEOUT_S: Final = 10.0  # for a loop device that is being detached
 _RETRY_INTERVAL_S: Final = 0.05
 _LOOP_GET_STATUS64: Final = 0x4C05

@@ -26,8 +26,6 @@ from dray.node.volumes.pool import btrfs, grower, image
 from dray.node.volumes.pool import grower as growth
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
 
-__all__ = ["POOL_DIRECTORY", "Pool"]
-
 POOL_DIRECTORY: Final = "pool"  # in the data directory
 _MIB: Final = 1024**2
 INITIAL_BYTES: Final = 1024 * _MIB

@@ -13,19 +13,6 @@ from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.pool import Pool
 from dray.utils.atomic_files import write_file
 
-__all__ = [
-    "Change",
-    "ChangeKind",
-    "Owner",
-    "list_changes",
-    "read_change",
-    "read_owner",
-    "remove_change",
-    "remove_owner",
-    "write_change",
-    "write_owner",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Owner:
@@ -57,7 +44,6 @@ class Change:
 
     Attributes:
         kind: What it does.
-        name: The volume.
         labels: Those of the Docker volume at the end; empty: there is none then.
         lineage: That of the incoming subvolume.
         old_uuid: The subvolume that is replaced; empty: none.

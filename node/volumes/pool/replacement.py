@@ -22,8 +22,6 @@ from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import Change, ChangeKind, Owner
 from dray.node.volumes.pool.snapshots import Snapshots
 
-__all__ = ["ORPHAN_SUFFIX", "Replacements"]
-
 ORPHAN_SUFFIX: Final = "orphaned"  # of a subvolume whose Docker volume was removed by hand
 KEPT_VOLUMES_MAX: Final = 1_000  # with one suffix
 _NAME_LENGTH_MAX: Final = 239  # a conversion appends 16 characters

@@ -11,8 +11,6 @@ from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import JoinToken, Role, TokenKind
 
-__all__ = ["build_recovery_token", "choose_admin_name", "is_recovery_token", "list_recovery_events"]
-
 _CREATOR_PREFIX: Final = "root on "  # no user's name has a space
 _FALLBACK_NAME: Final = "recovered-admin"
 _EVENT_REASON: Final = "admin recovered"

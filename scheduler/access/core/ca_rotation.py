@@ -16,15 +16,6 @@ from dray.scheduler.store.core.records import AuthorityRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ClusterAuthority
 
-__all__ = [
-    "CA_ACTIVATION_DELAY_S",
-    "OldCaDependents",
-    "active_cas",
-    "ca_id_of",
-    "describe_cas",
-    "find_old_ca_dependents",
-]
-
 CA_ACTIVATION_DELAY_S: Final = 10.0
 
 
@@ -65,9 +56,7 @@ def find_old_ca_dependents(
     """Return the nodes, users and tokens that still depend on an older CA.
 
     Args:
-        snapshot: The stored cluster state.
         observed: The leader's view of nodes. A node that has not connected counts as dependent.
-        now_unix_s: Wall clock.
     """
     record = snapshot.authority
     if record is None or len(active := active_cas(record, now_unix_s)) == 1:

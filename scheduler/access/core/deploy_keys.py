@@ -13,14 +13,6 @@ from dray.scheduler.access.core.permissions import Caller
 from dray.scheduler.store.core.records import DeployKeyRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = [
-    "authenticate_session",
-    "build_session_identity",
-    "list_valid_keys",
-    "require_valid_key",
-    "select_needed_cross_signatures",
-]
-
 _CROSS_SIGNATURES_MAX: Final = 32  # all are sent in every handshake
 
 
@@ -67,7 +59,6 @@ def select_needed_cross_signatures(snapshot: Snapshot, chain: Sequence[bytes]) -
     """Return the start of a chain, back to the oldest CA that a deploy key pins.
 
     Args:
-        snapshot: The stored state.
         chain: Certificates in which each CA signs its successor, newest first.
 
     Raises:

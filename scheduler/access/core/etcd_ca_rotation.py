@@ -16,14 +16,6 @@ from dray.names import SchedulerId
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = [
-    "EtcdTlsState",
-    "etcd_ca_ids",
-    "is_next_to_restart",
-    "managers_not_ready_for_rotation",
-    "managers_on_old_ca",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class EtcdTlsState:

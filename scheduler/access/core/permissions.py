@@ -94,9 +94,6 @@ def authorize(caller: Caller, needed: Right, rules: Rule, project: str, node: st
     """Raise PermissionDenied unless the caller may make this call.
 
     Args:
-        caller: Who makes it.
-        needed: The right that it requires.
-        rules: The exceptions to that.
         project: The project that it concerns; empty: none, or it is not known which.
         node: The node that it concerns, by name or id; empty: none.
 

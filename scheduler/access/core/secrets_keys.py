@@ -17,16 +17,6 @@ from dray.scheduler.store.core.sealing import Sealer, key_number, split_keys
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SecretsKey
 
-__all__ = [
-    "activate_newest_key",
-    "add_key_to_record",
-    "describe_secrets_keys",
-    "initial_sealing_record",
-    "resolve_keys",
-    "schedulers_missing_key",
-    "values_with_old_key",
-]
-
 _KEY_DESCRIPTION = "the new secrets key"
 
 

@@ -25,8 +25,6 @@ from dray.scheduler.access.core.permissions import (
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import EngineAccess, Role, User
 
-__all__ = ["assign_socket_users", "check_may_enter", "decide_engine_access", "resolve_task_caller"]
-
 _SOCKET_USERS_MAX: Final = 100
 _ROLES_LOWEST_FIRST: Final = (Role.TENANT, Role.VIEWER, Role.OPERATOR, Role.DEPLOYER, Role.ADMIN)
 
@@ -41,7 +39,6 @@ def assign_socket_users(
 
     Args:
         snapshot: The store before the write.
-        record: The new revision.
         sources: The revisions that it replaces or copies.
         calling_task: The task that writes through its socket, and so passes its own limits on.
 

@@ -14,8 +14,6 @@ from dray.scheduler.store.core.events import project_of_event
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
 
-__all__ = ["TenantScope", "find_tenant_scope"]
-
 _CERTIFICATE_SUBJECT_PREFIX: Final = "certificate "
 # "shop/web" or "shop/web.2", but no part of a longer path.
 _SERVICE_NAME_PATTERN: Final = re.compile(r"(?<![\w./-])([\w-]++)/[\w-]++(?:\.[\w-]++)*+(?!/)")

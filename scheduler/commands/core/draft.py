@@ -23,7 +23,6 @@ class WriteContext:
     """The context that every write is drafted with.
 
     Attributes:
-        request_id: Id of the request.
         now_unix_s: When it was accepted.
         if_revision: Revision that the object must still have; 0: it must not exist; None: any.
         revisions_in_use: Returns the revisions of a service that its tasks run; those are kept,

@@ -76,16 +76,6 @@ from dray.views import (
     SpecChange,
 )
 
-__all__ = [
-    "ApplyRequest",
-    "apply_project",
-    "has_failed_rollout_or_job",
-    "remove_project",
-    "restart_services",
-    "revert_service",
-    "scale_services",
-]
-
 _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, SecretSpec)
 _PROJECT_SECTIONS: Final = frozenset({"services", "networks", "volumes", "configs", "secrets"})
 _CONTENT_PATH_PATTERN: Final = re.compile(r"(configs|secrets)\..+\.content")
@@ -99,7 +89,6 @@ class ApplyRequest:
     """The arguments of an apply.
 
     Attributes:
-        spec: The project.
         contents: Its configs, secrets and credentials, already stored.
         remove_absent_services: Remove services that the project no longer has.
         force_replace: Replace unchanged tasks too.
@@ -237,9 +226,6 @@ def _complete_partial_apply(
     """Return a partial apply merged with the rest of the stored project and its contents.
 
     Args:
-        record: The project as it is.
-        wanted: What is asked for.
-        before: Its services.
         others: Those, and what its tasks still run.
 
     Raises:
@@ -565,10 +551,6 @@ def remove_project(
     """Remove all services of a project; its record is deleted when its last task has stopped.
 
     Args:
-        snapshot: The store as it is.
-        project: The project.
-        call: The call.
-        remove_volumes: Remove its volumes with it.
         tasks: How many tasks it has, for the reply.
 
     Raises:
@@ -690,9 +672,6 @@ def revert_service(
     """Give a service the content of an older revision.
 
     Args:
-        snapshot: The store as it is.
-        project: The project.
-        service: The service.
         to_revision: The revision; None: the last different one that served, or the one before an
             update that has stopped half way.
         call: `if_revision` is the service's revision number.

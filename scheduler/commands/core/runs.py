@@ -27,8 +27,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Operation, Put
 from dray.views import RunOptions, RunServiceResponse, StopRunResponse
 
-__all__ = ["run_service", "stop_run"]
-
 CONCURRENT_RUNS_MAX: Final = 100  # of one service at a time
 COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to all words
 

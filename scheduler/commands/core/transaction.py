@@ -73,8 +73,6 @@ from dray.scheduler.store.interface import (
 )
 from dray.views import ChangeKind, ServiceChange, SpecChange
 
-__all__ = ["REVISIONS_BYTES_MAX", "ReplyMaker", "ServiceEdit", "project_draft"]
-
 REVISION_COUNTERS_MAX: Final = (
     10_000  # services that a project ever had and whose numbers are remembered
 )
@@ -119,11 +117,8 @@ def project_draft(
     """Return the write of a project.
 
     Args:
-        snapshot: The store as it is.
-        call: The call.
         record: The project afterwards; times, revision counters and the call are put in here.
         edits: What happens to its services, by name. Those that are not named stay as they are.
-        reply_of: Makes the reply.
         has_new_claims: It takes a name or port that a concurrent write must not take too.
 
     Raises:

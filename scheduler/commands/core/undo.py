@@ -25,8 +25,6 @@ from dray.scheduler.store.core.records import ApplyUndo, ProjectRecord, ServiceU
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ChangeKind
 
-__all__ = ["build_undo_record"]
-
 _Entry = TypeVar("_Entry", NetworkSpec, VolumeSpec, ConfigSpec, ContentRef)
 
 
@@ -45,10 +43,6 @@ def build_undo_record(
 
     Args:
         snapshot: The store before the apply.
-        before: The project before it.
-        after: The project after it.
-        edits: What it does to services.
-        call: The call.
     """
     records = services_of(snapshot, before.spec.name)
     services = {

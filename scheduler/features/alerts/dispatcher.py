@@ -30,8 +30,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.utils.backoff import Backoff
 from dray.views import AlertTarget, Problem
 
-__all__ = ["AlertDispatcher"]
-
 GROUP_WAIT_S: Final = 5.0
 GROUP_WAIT_MAX_S: Final = 25.0  # while other problems are about to open
 MESSAGE_INTERVAL_MIN_S: Final = 30.0
@@ -92,8 +90,6 @@ class AlertDispatcher:
 
         Args:
             before: The log of the previous poll.
-            log: That of this one.
-            state: The cluster.
             next_opening_s: When another problem may open.
             group: Runs the deliveries.
         """

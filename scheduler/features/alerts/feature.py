@@ -29,8 +29,6 @@ from dray.views import (
     TestAlertTargetResponse,
 )
 
-__all__ = ["AlertService"]
-
 _FORWARD_TIMEOUT_S: Final = SEND_TIMEOUT_S + 3.0
 
 

@@ -18,8 +18,6 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.views import LogLines, LogQuery, Problem, SlotState
 
-__all__ = ["read_log_tails"]
-
 LOG_LINES: Final = 5
 TAILS_MAX: Final = 3  # of one message
 TIMEOUT_S: Final = 3.0

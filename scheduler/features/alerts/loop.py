@@ -24,8 +24,6 @@ from dray.scheduler.store.core.keys import PROBLEMS_KEY
 from dray.scheduler.store.interface import Committed, Compare, Put, Txn
 from dray.views import EtcdStatus, Problem
 
-__all__ = ["ProblemLoop", "list_symptoms"]
-
 POLL_INTERVAL_S: Final = 3.0
 PAUSE_TO_POLL_TIME_RATIO: Final = 10  # in a large cluster
 ETCD_POLL_INTERVAL_S: Final = 10.0

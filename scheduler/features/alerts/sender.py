@@ -12,8 +12,6 @@ from dray.scheduler.features.alerts.core.messages import Message
 from dray.utils.processes import run_process
 from dray.utils.programs import DEVNULL
 
-__all__ = ["identify_service", "send_message"]
-
 SEND_TIMEOUT_S: Final = 40.0
 ERROR_CHARS_MAX: Final = 300
 _WORKER_COMMAND: Final = (sys.executable, "-P", "-m", "dray.scheduler.features.alerts.worker")

@@ -22,8 +22,6 @@ import requests  # noqa: TID251 - Apprise is built on it
 from dray import __version__
 from dray.scheduler.features.alerts.core.chat import defuse_markup, summarise_problems
 
-__all__ = ["main"]
-
 REQUEST_TIMEOUT_S: Final = 10.0
 _TITLE_MARKUP_CHARS_MAX: Final = 20
 _SECRET_PART: Final = re.compile(r"[^/?&=:@#]{6,}")

@@ -23,8 +23,6 @@ from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.utils.http_client import HttpError
 from dray.views import ExecOutput, ExecStart, TaskTarget
 
-__all__ = ["MEASURE_INTERVAL_S", "ExternalMetrics"]
-
 MEASURE_INTERVAL_S: Final = 15.0
 MEASURE_TIMEOUT_S: Final = 5.0
 _OUTPUT_BYTES_MAX: Final = 65_536  # far more than one number needs
@@ -53,8 +51,6 @@ class ExternalMetrics:
         """Start with no measurements.
 
         Args:
-            relays: Reaches into containers.
-            clock: The clock.
             hosts: Prometheus hosts that a service may name, besides the services of its project.
         """
         self._relays = relays
@@ -81,10 +77,7 @@ class ExternalMetrics:
         """Return the latest results by target, and start the measurements that are due.
 
         Args:
-            key: The service.
-            autoscale: Its autoscaling settings.
             serving: One of its serving tasks, or None.
-            find_serving_task: Finds services of its project.
             group: Runs the measurements.
         """
         results = {}

@@ -38,8 +38,6 @@ from dray.scheduler.store.interface import Committed, Delete, Operation, Put, St
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import ScalingWish, ServiceScaling
 
-__all__ = ["POLL_INTERVAL_S", "ScalingLoop"]
-
 POLL_INTERVAL_S: Final = 5.0  # the interval at which nodes report task usage
 _SERVICES_PER_YIELD: Final = 50  # services between yields to the event loop
 
@@ -63,15 +61,10 @@ class ScalingLoop:
         """Store the dependencies; `run` does the work.
 
         Args:
-            term: The leader term.
-            store: Stores the decisions.
-            mirror: The in-memory copy of the store.
             memory: Returns the leader's in-memory state; None after the term.
             relays: Reaches into containers, to measure queue lengths and query Prometheus.
             prometheus_hosts: Other hosts that may be queried.
             on_news: Called after each poll with the autoscaling state of each service.
-            clock: The clock.
-            log: Logs the decisions.
         """
         self._term = term
         self._store = store

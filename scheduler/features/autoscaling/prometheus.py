@@ -24,8 +24,6 @@ from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.utils.http_client import Transport, connect, send_request
 from dray.views import PortTarget, TaskTarget
 
-__all__ = ["ServingTaskLookup", "query_prometheus"]
-
 ServingTaskLookup = Callable[[str], AssignedTask | None]
 """Returns a serving task of the named service in the same project; None if it has none.
 
@@ -46,9 +44,6 @@ async def query_prometheus(
 
     Args:
         target: The Prometheus URL and the query.
-        allowed_hosts: The hosts that the operator allows.
-        find_serving_task: Finds services of the project.
-        relays: Opens connections into containers.
 
     Raises:
         DrayError: The container cannot be reached.

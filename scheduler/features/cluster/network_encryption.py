@@ -23,8 +23,6 @@ from dray.scheduler.store.core.keys import CLUSTER_KEY
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, Put
 
-__all__ = ["run_encryption_changes"]
-
 POLL_INTERVAL_S: Final = 1.0
 STABLE_POLL_INTERVAL_S: Final = 600.0  # for the rotation, since a poll visits all nodes
 

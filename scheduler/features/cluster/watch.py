@@ -41,8 +41,6 @@ from dray.views import (
     WatchResponse,
 )
 
-__all__ = ["CHANGES_PER_RESPONSE_MAX", "HEARTBEAT_INTERVAL_S", "WatchHandler"]
-
 HEARTBEAT_INTERVAL_S: Final = 10.0  # a reply reports the stream's revision at least this often
 CHANGES_PER_RESPONSE_MAX: Final = 1_000  # of one reply
 _DEBOUNCE_S: Final = 0.1  # changes that come together are sent together

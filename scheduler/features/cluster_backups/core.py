@@ -12,15 +12,6 @@ from typing import Final
 
 from dray.names import SchedulerId
 
-__all__ = [
-    "RETRY_INTERVAL_S",
-    "STAGGER_S",
-    "STARTUP_DELAY_S",
-    "BackupState",
-    "is_backup_due",
-    "manager_stagger_index",
-]
-
 STARTUP_DELAY_S: Final = 900.0  # a host that has just started has other work
 STAGGER_S: Final = 600.0  # between managers, so that only one etcd is busy at a time
 RETRY_INTERVAL_S: Final = 3_600.0  # minimum time between attempts, failed or not
@@ -32,7 +23,6 @@ class BackupState:
     """The inputs of the decision whether a backup is due.
 
     Attributes:
-        now_unix_s: Wall clock.
         uptime_s: The scheduler's uptime.
         since_last_attempt_s: Time since the last attempt began; None: no attempt since startup.
         backup_times_unix_s: Wall-clock times of the existing backups.
@@ -52,7 +42,6 @@ def is_backup_due(state: BackupState, hour: int) -> bool:
     """Return whether a backup is due now.
 
     Args:
-        state: The inputs of the decision.
         hour: Hour of the day, in UTC, at which the first manager makes its backup.
     """
     offset_s = state.manager_index * STAGGER_S

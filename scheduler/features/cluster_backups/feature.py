@@ -29,8 +29,6 @@ from dray.scheduler.store.mirror import StoreCache
 from dray.scheduler.store.registration import update_scheduler_record
 from dray.utils.processes import run_and_get_error
 
-__all__ = ["BackupConfig", "DailyBackups", "backup_command", "run_backup"]
-
 POLL_INTERVAL_S: Final = 60.0
 BACKUP_TIMEOUT_S: Final = 1_800.0  # for one backup: 2 GiB on a slow disk take minutes
 
@@ -83,12 +81,6 @@ class DailyBackups:
         """Store the dependencies; `run` makes the backups.
 
         Args:
-            config: The backup settings.
-            scheduler_id: This scheduler.
-            store: Holds this scheduler's record.
-            mirror: Lists the other schedulers.
-            clock: The clock.
-            log: Logs each backup.
             argv: The backup command; empty: the result of `backup_command`.
         """
         self._config = config

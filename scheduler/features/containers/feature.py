@@ -329,7 +329,6 @@ def _check_tenant_access(
     """Refuse a tenant's access to a container or volume with more privileges than it is allowed.
 
     Args:
-        state: The cluster.
         tenant: The caller; None: it has another role.
         request: Its target is a volume, or a task by its id.
 

@@ -40,8 +40,6 @@ from dray.views import (
     StreamLogsResponse,
 )
 
-__all__ = ["NODES_PER_QUERY_MAX", "RESUME_POSITIONS_MAX", "TAIL_LINES_MAX", "LogMerger"]
-
 TAIL_LINES_MAX: Final = 100_000
 NODES_PER_QUERY_MAX: Final = 500  # nodes of one query
 RESUME_POSITIONS_MAX: Final = 65_536  # resume positions in one query, one per attempt

@@ -32,7 +32,6 @@ from dray.views import DeployKey, ExchangeDeployKeyResponse, ListDeployKeysRespo
 if TYPE_CHECKING:
     from dray.scheduler.features.credentials.oidc import OidcVerifier
 
-__all__ = ["DeployKeyHandlers", "warn_of_retired_pins"]
 
 _OIDC_SESSION_TTL_S: Final = 6 * 3_600.0  # the longest job on a GitHub-hosted runner
 _RECORD_USE_TIMEOUT_S: Final = 1.0

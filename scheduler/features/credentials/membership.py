@@ -52,8 +52,6 @@ from dray.views import (
     User,
 )
 
-__all__ = ["MembershipHandlers", "parse_token_certificate"]
-
 _PEM_BYTES_MAX = 4_096
 _RECORD_RENEWAL_TIMEOUT_S = 2.0
 

@@ -20,8 +20,6 @@ from dray.errors import PermissionDenied, Unavailable
 from dray.utils.json_download import download_json
 from dray.views import OidcRule
 
-__all__ = ["OidcVerifier"]
-
 _ALGORITHM: Final = "RS256"  # the only one that GitHub and GitLab use
 _TOKEN_CHARS_MAX: Final = 32_768
 _KEYS_MAX: Final = 100

@@ -31,8 +31,6 @@ from dray.views import (
     StoredImage,
 )
 
-__all__ = ["ImageCleanup"]
-
 POLL_INTERVAL_S: Final = 15.0
 IDLE_NODE_INTERVAL_S: Final = 120.0  # after a visit that removed nothing
 REGISTRY_RETRY_INTERVAL_S: Final = 3_600.0  # for an image that its registry did not confirm

@@ -10,13 +10,6 @@ from dray.model import MountKind
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import StoredImage
 
-__all__ = [
-    "is_needed",
-    "list_needed_names",
-    "list_registry_references",
-    "map_projects_by_repository",
-]
-
 
 def list_needed_names(snapshot: Snapshot) -> frozenset[str]:
     """Return the images of all services and kept revisions.

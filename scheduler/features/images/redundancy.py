@@ -23,8 +23,6 @@ from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageIdentity, ImageInfo, ImageLayers, ImageLookup, ImageQuery
 
-__all__ = ["ImageRedundancy"]
-
 COPIES_MIN: Final = 2
 POLL_INTERVAL_S: Final = 15.0
 RETRY_INTERVAL_S: Final = 600.0  # for an image with too few copies, unless the nodes change

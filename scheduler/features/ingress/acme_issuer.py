@@ -33,8 +33,6 @@ from dray.scheduler.state.core.ingress.renewal import issuer_of_certificate
 from dray.scheduler.state.core.ingress.routes import acme_issuer
 from dray.scheduler.store.core.records import IngressKey
 
-__all__ = ["AcmeIssuer"]
-
 ORDER_RETENTION_S: Final = 7 * 86_400.0
 # An order may be stuck at the CA. From this age on, a new one is placed if continuing it fails.
 STUCK_ORDER_AGE_S: Final = 86_400.0

@@ -25,8 +25,6 @@ from dray.cluster.ingress import Acme
 from dray.scheduler.features.ingress.core.errors import CaError
 from dray.scheduler.features.ingress.threads import run_in_own_thread
 
-__all__ = ["AcmeResponse", "AcmeSession", "describe_problem", "parse_retry_after_s"]
-
 REQUEST_TIMEOUT_S: Final = 45  # some CAs sign the certificate before they respond to a finalize
 RETRY_DELAYS_S: Final = (1.0, 2.0, 4.0)
 RETRY_AFTER_WAIT_MAX_S: Final = 60.0  # a longer Retry-After ends the attempt and delays the next

@@ -57,7 +57,6 @@ from dray.views import CertificateStatus
 if TYPE_CHECKING:
     from dray.scheduler.features.ingress.acme_issuer import AcmeIssuer
 
-__all__ = ["CertificateLoop", "IssuerDependencies"]
 
 EXPIRED_CERTIFICATE_RETENTION_S: Final = 86_400.0  # a wrong clock can make one look expired
 POLL_INTERVAL_S: Final = 0.5
@@ -72,13 +71,11 @@ class IssuerDependencies:
 
     Attributes:
         store: Holds the certificates.
-        mirror: The in-memory copy of the store.
         sealer: Encrypts private keys.
         leader_fence: A comparison that holds while this scheduler leads.
         read_secret: Reads project secrets.
         get_proxy_addresses: Returns the addresses of the nodes that run a proxy.
         dns_records: Sets DNS-01 challenge records for wildcard names.
-        clock: The clock.
         log: Logs each certificate.
         publish_statuses: Gets the state of all certificates, for metrics; none when the loop ends.
     """
@@ -99,7 +96,6 @@ class CertificateLoop:
     """Issues and renews ingress certificates during one leader term."""
 
     def __init__(self, dependencies: IssuerDependencies) -> None:
-        """Store the dependencies; `run` does the work."""
         self._deps = dependencies
         self._keys = IngressKeyStore(
             dependencies.store,

@@ -12,8 +12,6 @@ from dray.errors import Unavailable
 from dray.utils.http_client import HttpError, connect, send_request
 from dray.utils.polling import poll
 
-__all__ = ["CHALLENGE_PATH", "find_unready_proxies", "wait_for_proxies"]
-
 CHALLENGE_PATH: Final = "/.well-known/acme-challenge/"
 ALL_PROXIES_TIMEOUT_S: Final = 20.0  # wait for all proxies, once one responds
 FIRST_PROXY_TIMEOUT_S: Final = 120.0  # wait for the first proxy, which may be pulling its image

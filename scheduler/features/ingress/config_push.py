@@ -24,8 +24,6 @@ from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["proxy_nodes", "push_proxy_configs"]
-
 POLL_INTERVAL_S: Final = 0.25
 _EMPTY_CONFIG: Final = IngressConfig()
 
@@ -47,12 +45,7 @@ async def push_proxy_configs(
     """Send routes and certificates to the proxies whenever they change, until cancelled.
 
     Args:
-        mirror: The in-memory copy of the store.
-        streams: The streams to the nodes.
         tasks: Returns the assigned tasks.
-        sealer: Decrypts the certificates' keys.
-        clock: Times the polls.
-        log: Logs keys that cannot be decrypted.
     """
     last_snapshot: Snapshot | None = None
     config, last_error = _EMPTY_CONFIG, ""

@@ -15,8 +15,6 @@ from dray.daemon.log import Logger
 from dray.errors import FailedPrecondition
 from dray.utils.processes import run_and_get_error
 
-__all__ = ["DnsRecords"]
-
 COMMAND_TIMEOUT_S: Final = 300.0  # per call, which includes waiting for DNS propagation
 
 

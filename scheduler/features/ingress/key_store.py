@@ -26,8 +26,6 @@ from dray.scheduler.store.interface import (
 )
 from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["IngressKeyStore", "RecordChange"]
-
 WRITE_ATTEMPTS_MAX: Final = 8
 
 RecordChange = Callable[[IngressKey], tuple[IngressKey, Sequence[EventDraft]]]

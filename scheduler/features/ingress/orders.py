@@ -23,14 +23,6 @@ from dray.scheduler.features.ingress.dns_records import DnsRecords
 from dray.scheduler.features.ingress.pem import build_csr, parse_issued_chain
 from dray.utils.backoff import Backoff
 
-__all__ = [
-    "authorize_order",
-    "fetch_renewal_window",
-    "finalize_order",
-    "place_order",
-    "register_account",
-]
-
 ORDER_TIMEOUT_S: Final = 90.0  # of waiting for an order's validation, and again for its issuance
 POLL_BACKOFF: Final = Backoff(first_s=0.25, max_s=4.0)  # the CA's Retry-After overrides it
 _T = TypeVar("_T")
@@ -121,7 +113,6 @@ async def place_order(session: AcmeSession, host: str, replaces: str) -> str:
 
     Args:
         session: It signs as an account.
-        host: The host name.
         replaces: The id of the certificate that it renews, which may exempt the order from rate
             limits; empty: none.
     """

@@ -23,18 +23,6 @@ from dray.access.certificate_info import read_validity
 from dray.errors import InvalidRequest
 from dray.scheduler.state.core.ingress.renewal import LOCAL_CERTIFICATE_VALIDITY_S
 
-__all__ = [
-    "CertificateAndKey",
-    "ari_certificate_id",
-    "build_csr",
-    "issue_local_certificate",
-    "jwk_thumbprint",
-    "load_private_key",
-    "parse_certificate_secret",
-    "parse_issued_chain",
-    "validity_period",
-]
-
 _PEM_BEGIN_MARKER: Final = b"-----BEGIN "
 _SUPPORTED_CURVES: Final = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
 _SUPPORTED_RSA_KEY_BITS: Final = range(2_048, 8_193)

@@ -29,7 +29,6 @@ from dray.scheduler.store.mirror import StoreCache
 if TYPE_CHECKING:
     from dray.scheduler.features.ingress.acme_issuer import AcmeIssuer
 
-__all__ = ["RenewalInfoPoller"]
 
 SCAN_INTERVAL_S: Final = 10.0
 POLL_INTERVAL_S: Final = 6 * 3_600.0  # per certificate, unless the CA sends a Retry-After
@@ -49,7 +48,6 @@ class RenewalInfoPoller:
         clock: Clock,
         log: Logger,
     ) -> None:
-        """Store the dependencies; `run` does the work."""
         self._mirror = mirror
         self._keys = keys
         self._load_issuer = load_issuer

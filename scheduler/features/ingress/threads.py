@@ -10,8 +10,6 @@ from typing import TypeVar
 
 from dray.errors import DrayError, InternalError
 
-__all__ = ["run_in_own_thread"]
-
 _T = TypeVar("_T")
 
 

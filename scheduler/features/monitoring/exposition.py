@@ -18,8 +18,6 @@ from dray.daemon.exposition import build_families
 from dray.scheduler.features.monitoring.core import cluster_metrics
 from dray.scheduler.metrics import BUCKET_BOUNDS_S, DurationHistogram, Metrics, ScalarMetric
 
-__all__ = ["MetricsCollector"]
-
 
 class MetricsCollector(Collector):
     """A Prometheus collector for one scheduler. Called from the metrics server's thread."""

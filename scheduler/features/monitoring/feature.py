@@ -28,7 +28,6 @@ from dray.scheduler.state.core.cluster import ClusterState
 if TYPE_CHECKING:  # its package would stay in the daemon's memory
     from prometheus_client.registry import Collector
 
-__all__ = ["MonitoringService"]
 
 NODE_TIMEOUT_S: Final = 8.0  # Prometheus waits for 10 s by default
 CLUSTER_TIMEOUT_S: Final = 30.0

@@ -29,8 +29,6 @@ from dray.views import (
     Task,
 )
 
-__all__ = ["ExplainHandler"]
-
 LOG_LINES_DEFAULT: Final = 10
 LOG_LINES_MAX: Final = 100
 LOG_TIMEOUT_S: Final = 1.5  # for the log tails; the rest is reported without them

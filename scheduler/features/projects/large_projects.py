@@ -36,8 +36,6 @@ from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.shared_environments import environment_bytes, environment_of
 from dray.views import GetProjectResponse
 
-__all__ = ["LargeProjectHandlers", "split_message"]
-
 UPLOAD_TIMEOUT_S: Final = 300.0  # per project; other uploads wait meanwhile
 _SERVICES_PER_YIELD: Final = 50  # services encoded between yields to the event loop
 M = TypeVar("M", bound=Message)

@@ -75,7 +75,6 @@ class ProjectWriteHandlers(Handlers):
 
         Args:
             request: How it is applied; its own `project` is not looked at.
-            spec: The project.
             intent: What makes the call one that may be repeated.
             draft_apply: Wraps `projects.apply_project`, and runs in a thread.
         """
@@ -286,7 +285,6 @@ class ProjectWriteHandlers(Handlers):
         """Return whether a project's write should be drafted in a thread.
 
         Args:
-            project: The project.
             asked: The services that it is to have.
         """
         stored = services_of(self._environment.mirror.snapshot, project).values()

@@ -29,8 +29,6 @@ from dray.views import (
     UpdateRebalancingResponse,
 )
 
-__all__ = ["RebalancingChange", "describe_rebalance_run", "update_rebalancing"]
-
 _MINUTES_PER_DAY: Final = 1_440
 
 

@@ -165,12 +165,7 @@ class RebalancingLoop:
 
         Args:
             fence: A comparison that holds while this scheduler leads.
-            store: The store.
-            mirror: The in-memory copy of the store.
             memory: Returns the leader's in-memory state; None after the term.
-            ids: Generates ids of rebalancing runs.
-            clock: The clock.
-            log: Logs each failure.
             rules: The operator's placement rules, or None.
             executor: Runs the planning off the event loop; None: the loop's default executor.
         """

@@ -20,8 +20,6 @@ from dray.scheduler.store.interface import Compare, Store
 from dray.scheduler.store.mirror import StoreCache
 from dray.utils.processes import run_and_get_error
 
-__all__ = ["OnScaleHook"]
-
 POLL_INTERVAL_S: Final = 5.0
 COMMAND_TIMEOUT_S: Final = 120.0  # per call; calls never overlap
 
@@ -45,11 +43,7 @@ class OnScaleHook:
         Args:
             command: The command line, split as by a shell. It reads a recommendation as JSON.
             fence: A comparison that holds while this scheduler leads.
-            store: Stores the events.
-            mirror: The in-memory copy of the store.
             memory: Returns the leader's in-memory state; None after the term.
-            clock: The clock.
-            log: Logs each call.
         """
         self._argv = shlex.split(command)
         self._leader_fence = fence

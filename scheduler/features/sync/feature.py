@@ -21,8 +21,6 @@ from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import differing_keys
 from dray.views import EtcdStatus
 
-__all__ = ["run_syncs"]
-
 
 async def run_syncs(context: SyncContext) -> None:
     """Start, wake and stop workers as the stored syncs change, until cancelled."""

@@ -30,8 +30,6 @@ from dray.utils.priority import wrap_as_helper
 from dray.utils.programs import start_program, wait_for_exit
 from dray.views import SyncCredentials, SyncSpec
 
-__all__ = ["GitLimits", "Repository", "check_programs", "open_repository"]
-
 _PACKAGE_BY_PROGRAM: Final = {"git": "git", "prlimit": "util-linux", "timeout": "coreutils"}
 _FETCHED_REF: Final = "refs/heads/fetched"
 _ANCESTORS_MAX: Final = 100
@@ -94,11 +92,9 @@ def open_repository(
     """Give access to a branch; whatever was fetched is deleted afterwards.
 
     Args:
-        spec: The repository and the branch.
         credentials: The only credentials that git gets.
         allowed_hosts: The private servers that may be contacted; None: all.
         parent: Where the temporary repository is created.
-        limits: The limits of each command.
         cancelled: Kills the running command when it is set.
     """
     remote = parse_remote(spec.url)

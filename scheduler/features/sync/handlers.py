@@ -37,8 +37,6 @@ from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ListSyncsResponse, SyncCredentials, SyncSpec
 
-__all__ = ["SyncHandlers"]
-
 _CREDENTIALS_BYTES_MAX: Final = 65_536
 _SALT_BYTES: Final = 16
 _LOAD_RETRIES_MAX: Final = 60  # one push can start more syncs than the loader queues

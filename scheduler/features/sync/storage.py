@@ -17,8 +17,6 @@ from dray.scheduler.store.core.sealing import Sealer
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Put, Txn
 from dray.views import SyncCredentials
 
-__all__ = ["read_credentials", "update_sync"]
-
 _ATTEMPTS_MAX: Final = 5
 _MIRROR_TIMEOUT_S: Final = 3.0
 

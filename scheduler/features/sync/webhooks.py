@@ -20,8 +20,6 @@ from dray.scheduler.store.core.records import SyncRecord
 from dray.utils.http_client import Transport
 from dray.utils.http_server import Request, Response, serve_request
 
-__all__ = ["WebhookServer"]
-
 _PATH_PREFIX: Final = b"/sync/"
 _BODY_BYTES_MAX: Final = 26_214_400  # hashed as it arrives, never kept
 _CONNECTIONS_MAX: Final = 64

@@ -36,8 +36,6 @@ from dray.scheduler.store.core.records import SyncDeployment, SyncRecord
 from dray.scheduler.store.interface import Compare
 from dray.utils.backoff import Backoff
 
-__all__ = ["SyncContext", "SyncWorker"]
-
 _T = TypeVar("_T")
 _RETRY_INTERVAL_S: Final = 5.0  # doubles with each failure
 _POLL_BACKOFF_S_MAX: Final = 60.0
@@ -51,10 +49,8 @@ class SyncContext:
 
     Attributes:
         api: Loads and applies commits.
-        fence: Holds while this scheduler leads.
         directory: Holds the temporary repositories, and nothing else.
         allowed_hosts: The private servers that non-admins may fetch from.
-        limits: The limits of git.
         run_gap_s: The least time between two runs of a sync.
     """
 

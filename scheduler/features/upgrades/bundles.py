@@ -18,8 +18,6 @@ from dray.machine.disk_space import free_bytes_min
 from dray.units import format_bytes
 from dray.views import UpgradeBundle
 
-__all__ = ["BundleStore"]
-
 CHUNK_BYTES: Final = 512 * 1024
 UNUSED_KEPT_S: Final = 86_400.0  # an upload comes before the upgrade that names it
 CONCURRENT_READS_MAX: Final = 4  # more would starve the leader's event loop

@@ -45,8 +45,6 @@ from dray.views import (
     UpgradeBundle,
 )
 
-__all__ = ["UpgradeService"]
-
 COPY_TIMEOUT_S: Final = 1_800.0
 COPY_RETRY_INTERVAL_S: Final = 10.0
 PRUNE_INTERVAL_S: Final = 3_600.0

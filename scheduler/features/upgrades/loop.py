@@ -27,8 +27,6 @@ from dray.scheduler.store.etcd.members import EtcdMember
 from dray.scheduler.store.interface import Compare, Put
 from dray.views import Upgrade, UpgradePhase
 
-__all__ = ["UpgradeLoop"]
-
 POLL_INTERVAL_S: Final = 0.5
 ETCD_TIMEOUT_S: Final = 10.0
 
@@ -47,9 +45,6 @@ class UpgradeLoop:
         """Store the dependencies.
 
         Args:
-            environment: The scheduler.
-            streams: The nodes' streams.
-            fence: Holds while this scheduler leads.
             list_members: Lists the members of a managed etcd.
             backups: The settings of the daily backups; None: this scheduler cannot make any.
         """

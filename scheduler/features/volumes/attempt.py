@@ -19,8 +19,6 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import Backup, SavedBackup, TransferProgress
 
-__all__ = ["Attempt", "Report", "StepFunction", "list_running_pins"]
-
 _STORE_RETRY_INTERVAL_S: Final = 0.5
 
 

@@ -19,8 +19,6 @@ from dray.errors import DrayError, ErrorCode, PeerMisbehaved, Unavailable
 from dray.names import NodeId
 from dray.scheduler.state.core.interfaces import Relay, RelayBroker
 
-__all__ = ["NodeConnection", "connect", "transfer_snapshot"]
-
 COMMAND_TIMEOUT_S: Final = 120.0  # also between two pieces of a snapshot; a flush can be slow
 _FINISH_TIMEOUT_S: Final = 600.0  # for the holder to write all that it has received
 

@@ -28,8 +28,6 @@ from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.replication.remains import with_remains
 
-__all__ = ["LeaseSync"]
-
 POLL_INTERVAL_S: Final = (
     15.0  # of a node with leases; a blocked port shows in its witnesses' reports
 )

@@ -48,8 +48,6 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.utils.backoff import Backoff
 
-__all__ = ["ReplicationLoop"]
-
 POLL_INTERVAL_S: Final = 0.5
 IDLE_POLL_INTERVAL_S: Final = 2.0  # while the cluster has no replicated volume
 RECONNECT_GRACE_S: Final = 5.0  # of a term: until then, a silent witness or holder is not replaced
@@ -76,7 +74,6 @@ class ReplicationLoop:
     """The replication of one term."""
 
     def __init__(self, runner: Runner, lease_sync: LeaseSync) -> None:
-        """Store the dependencies."""
         self._runner = runner
         self._term = term = runner.term
         self._clock = term.clock

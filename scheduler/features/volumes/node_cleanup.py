@@ -18,8 +18,6 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.utils.backoff import Backoff
 
-__all__ = ["NodeCleanup"]
-
 POLL_INTERVAL_S: Final = 600.0
 RETRY_INTERVAL_MIN_S: Final = 2.0  # usually the replaced task is still stopping
 _REMOVED_LINEAGES_MAX: Final = 10_000

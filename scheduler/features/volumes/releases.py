@@ -21,14 +21,6 @@ from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import project_key
 from dray.views import ImageLookup, ServiceChange, SnapshotProjectResponse
 
-__all__ = [
-    "FOLLOW_UP_TIMEOUT_S",
-    "SNAPSHOT_TIMEOUT_S",
-    "inspect_groups",
-    "require_built_images",
-    "snapshot_project",
-]
-
 SNAPSHOT_TIMEOUT_S: Final = 5.0  # a deployment waits for it
 FOLLOW_UP_TIMEOUT_S: Final = 1.0  # for pruning, or for the event of a failure
 _INSPECT_TIMEOUT_S: Final = 10.0

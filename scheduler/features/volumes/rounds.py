@@ -23,8 +23,6 @@ from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.utils.backoff import Backoff
 
-__all__ = ["find_due_time", "run_round"]
-
 RETRY_BACKOFF: Final = Backoff(first_s=2.0, max_s=2_048.0)
 RETRY_INTERVAL_MAX_S: Final = 300.0
 SHUTDOWN_INTERVAL_S: Final = 1.0

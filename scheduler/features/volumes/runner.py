@@ -23,8 +23,6 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import TransferProgress
 
-__all__ = ["Runner"]
-
 POLL_INTERVAL_S: Final = 0.05  # while services are down for an operation, or a user watches it
 SLOW_POLL_INTERVAL_S: Final = 0.5
 QUIET_WAIT_S: Final = 15.0  # a wait becomes the operation's problem after this long

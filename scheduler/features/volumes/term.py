@@ -36,8 +36,6 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.scheduler.store.interface import Compare, Delete, Operation, Put
 
-__all__ = ["Change", "PinChange", "Term"]
-
 _ATTEMPTS_MAX: Final = 20
 _COMPARED_SERVICES_MAX: Final = 32  # a transaction has at most 128 comparisons
 _RETRY_INTERVAL_S: Final = 0.05

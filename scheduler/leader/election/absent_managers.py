@@ -30,13 +30,6 @@ from dray.scheduler.store.interface import Store
 from dray.scheduler.store.mirror import StoreCache
 from dray.utils.atomic_files import write_file
 
-__all__ = [
-    "GenerationCheckDependencies",
-    "GenerationChecker",
-    "wait_for_local_address",
-    "wait_while_superseded",
-]
-
 COMPARE_INTERVAL_S: Final = 2.0  # far below the time for which a new leader grants no singleton
 COMPARE_TIMEOUT_S: Final = (
     2.0  # for each call; the first election waits this long for a silent manager
@@ -59,8 +52,6 @@ class GenerationCheckDependencies:
             response.
         list_member_hosts: Returns the IP addresses of etcd's members.
         stop_etcd: Stops this manager's etcd; blocks.
-        clock: The clocks.
-        log: The log.
     """
 
     address: HostPort

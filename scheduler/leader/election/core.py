@@ -38,38 +38,6 @@ from dray.names import SchedulerId
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
 from dray.scheduler.store.interface import LeaseId
 
-__all__ = [
-    "Campaign",
-    "CampaignFailed",
-    "CampaignWon",
-    "Effect",
-    "ElectionConfig",
-    "ElectionStateMachine",
-    "EndTerm",
-    "EpochSeen",
-    "Event",
-    "GrantLease",
-    "LeaderProvedDead",
-    "LeaseEnded",
-    "LeaseGrantFailed",
-    "LeaseGranted",
-    "LeaseRenewalFailed",
-    "LeaseRenewed",
-    "PersistEpoch",
-    "RenewLease",
-    "ReportIneligible",
-    "RevokeAttempted",
-    "RevokeLease",
-    "Role",
-    "SchedulerStopping",
-    "SoleLeaseChanged",
-    "StartTerm",
-    "StoreObserved",
-    "TermEnded",
-    "Tick",
-    "is_sole_manager",
-]
-
 RETRY_INTERVAL_S: Final = (
     0.5  # after a failed operation on the store, whose client has retries of its own
 )
@@ -318,7 +286,6 @@ class ElectionStateMachine:
         """Start as a follower without a lease.
 
         Args:
-            parameters: The candidate's id and lease TTL.
             highest: The highest epoch seen before this start.
             position: The highest generation and revision of the store seen before this start.
         """
@@ -400,7 +367,6 @@ class ElectionStateMachine:
         """Handle an event; return what to do now, in order.
 
         Args:
-            event: What happened.
             now_s: Monotonic time; never less than before.
         """
         effects: list[Effect] = []

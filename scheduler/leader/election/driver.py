@@ -67,8 +67,6 @@ from dray.scheduler.store.interface import (
 from dray.scheduler.store.mirror import StoreCache
 from dray.utils.timeouts import cleanup_timeout
 
-__all__ = ["Candidate", "Election", "LeaderTerm", "LeaderTermCallback"]
-
 QUEUED_EVENTS_MAX: Final = (
     1_000  # unhandled events; further external reports are dropped, and repeated later
 )
@@ -104,7 +102,6 @@ class LeaderTerm:
     """A term that this scheduler leads.
 
     Attributes:
-        epoch: Its epoch.
         fence: The comparison that every transaction of the leader makes.
         since_unix_s: When it was elected.
         valid_until_s: Returns until when, at least, nobody else can lead (monotonic).
@@ -137,13 +134,9 @@ class Election:
         """Prepare a candidate; the store is not used before `run`.
 
         Args:
-            candidate: This scheduler.
             store: A dedicated client, with timeouts well below the lease TTL.
-            mirror: The in-memory copy of the store.
             memory: Persists the highest epoch across restarts.
-            ttl_s: The lease TTL.
             clock: The clocks; the monotonic one must be the event loop's.
-            log: Logs every change.
             keeper: Renews the lease while the event loop is blocked, or None.
         """
         self._lease_keeper = keeper

@@ -25,13 +25,6 @@ from dray.errors import DrayError
 from dray.scheduler.leader.election.core import LeaseRenewed
 from dray.scheduler.store.interface import LeaseId, LeaseLost
 
-__all__ = [
-    "HEARTBEAT_TIMEOUT_S",
-    "RENEWAL_LATE_AFTER_TTL_FRACTION",
-    "LeaseKeeper",
-    "LeaseRenewalClient",
-]
-
 HEARTBEAT_TIMEOUT_S: Final = (
     20.0  # without a heartbeat; far longer than the event loop is ever blocked
 )
@@ -73,7 +66,6 @@ class LeaseKeeper:
         Args:
             renewer: Makes the client when it is needed; called in the thread, within its loop.
             ttl_s: How long the lease lasts without renewal.
-            clock: Its clocks.
             log: Gets a line when a renewal was late.
         """
         self._make_client = renewer

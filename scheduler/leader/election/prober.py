@@ -48,10 +48,8 @@ async def watch_leader(
     """Watch the current leader until cancelled.
 
     Args:
-        mirror: Names the leader.
         scheduler_id: This scheduler, which does not watch itself.
         prove_death: Called with the create revision of a dead leader's key, and the proof.
-        clock: Waits.
     """
     snapshot = await mirror.wait_changed(StoreRevision(-1))
     while True:
@@ -135,8 +133,6 @@ class LeaderHostFailureDetector:
 
         Args:
             election: Gets epochs and proofs.
-            mirror: Names the leader.
-            clock: Its monotonic clock.
         """
         self._election = election
         self._mirror = mirror

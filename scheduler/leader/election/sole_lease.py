@@ -45,8 +45,6 @@ from dray.scheduler.store.interface import (
 )
 from dray.scheduler.store.mirror import StoreCache
 
-__all__ = ["SOLE_LEASE_TTL_S", "SoleLease"]
-
 SOLE_LEASE_TTL_S: Final = 120  # also how long a crashed manager delays a scheduler with another id
 RENEW_INTERVAL_S: Final = 10.0
 POLL_INTERVAL_MIN_S: Final = 0.5

@@ -19,8 +19,6 @@ from dray.errors import FailedPrecondition
 from dray.model import NO_EPOCH, Epoch
 from dray.names import IdFactory, SchedulerId, is_id
 
-__all__ = ["StateFile"]
-
 _STATE_FILE_NAME: Final = "scheduler.json"
 _LOCK_FILE_NAME: Final = "lock"
 _FILE_BYTES_MAX: Final = 65_536
@@ -95,7 +93,6 @@ class StateFile:
         """Save the values that exceed the saved ones; they are on disk when this returns.
 
         Args:
-            epoch: An epoch that was seen.
             position: A generation and revision of the store that were seen.
 
         Raises:

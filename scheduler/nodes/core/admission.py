@@ -51,7 +51,6 @@ class Registration:
     """A node's entry in the registry, and the transaction that writes it.
 
     Attributes:
-        record: The entry.
         txn: Writes it; None: it is stored already.
         subnet_number: The position of the subnet that a new entry takes; None: the entry is not
             new.
@@ -78,14 +77,7 @@ def check_cluster_id(hello: Hello, cluster_id: str, cluster: ClusterRecord) -> R
 
 
 def check_hello(hello: Hello, cluster: ClusterRecord, epoch: Epoch, version: str) -> Refused | None:
-    """Return why a node of this cluster may not connect, judged by its Hello; None: it may.
-
-    Args:
-        hello: What it says.
-        cluster: The cluster that this scheduler serves.
-        epoch: This leader's term.
-        version: This scheduler's version of dray.
-    """
+    """Return why a node of this cluster may not connect, judged by its Hello; None: it may."""
     name = hello.node.name
     if hello.generation > cluster.generation or (hello.epoch is not None and hello.epoch > epoch):
         return Refused(
@@ -134,11 +126,8 @@ def find_or_register(
 
     Args:
         hello: The node's Hello, which `check_hello` has accepted.
-        snapshot: The stored cluster state.
-        now_unix_s: Wall clock.
         taken: Subnet numbers reserved by registrations in progress. Without them, nodes that join
             at once would all try the first free subnet, and all but one would retry.
-        has_authority: The cluster has a CA.
         was_removed: The node's removal is on record. Otherwise a node of an earlier generation may
             just be missing from a restored backup.
     """

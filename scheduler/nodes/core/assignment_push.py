@@ -33,8 +33,6 @@ from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
 
-__all__ = ["build_assignment_push"]
-
 
 def build_assignment_push(snapshot: Snapshot, node_id: NodeId) -> AssignmentPush | None:
     """Return a node's complete assignment; None: it was never assigned anything."""

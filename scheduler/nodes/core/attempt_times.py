@@ -14,8 +14,6 @@ from typing import Final
 from dray.model import AttemptReport, AttemptState
 from dray.names import TaskId
 
-__all__ = ["shift_time", "shift_times", "to_leader_clock"]
-
 _EMPTY_REPORT: Final = AttemptReport(TaskId(""), 0, AttemptState.PENDING)
 
 
@@ -29,7 +27,6 @@ def to_leader_clock(
         last: The last report of the task, with times of the leader's clock, or None.
         sent_unix_s: The node's wall clock when it sent the report; 0: unknown, and everything in it
             is taken to have happened just now.
-        now_unix_s: The leader's wall clock.
     """
     if not (said.since_unix_s or said.started_unix_s or said.next_attempt_unix_s):
         return said

@@ -158,8 +158,6 @@ def node_condition(stream: StreamStatus, evidence: PeerEvidence, now_s: float) -
     """Return a node's condition.
 
     Args:
-        stream: Its stream.
-        evidence: What others know.
         now_s: The leader's monotonic clock.
     """
     assert len(evidence.findings) <= evidence.reporter_count, evidence

@@ -15,17 +15,6 @@ from dray.cluster.node_messages import EncryptionReport
 from dray.model import NO_KEY, EncryptionPhase, NetworkEncryption, NetworkSpec
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = [
-    "ENCRYPTION_WIRE_MINOR",
-    "ConnectedNode",
-    "abandon_change",
-    "advance_change",
-    "begin_change",
-    "describe_change",
-    "list_encrypted_networks",
-    "requires_encryption",
-]
-
 ENCRYPTION_WIRE_MINOR: Final = 11  # first `wire_minor` of nodes that can encrypt
 TEST_TIMEOUT_S: Final = 45.0  # WireGuard repeats a lost handshake after 5 s
 SLOW_STEP_S: Final = 10.0  # after this long, the record says what a step waits for
@@ -106,10 +95,7 @@ def advance_change(
     """Return the next state, which may be the same.
 
     Args:
-        state: The stored state.
         nodes: All nodes by name; None: it is not connected.
-        encrypted_networks: The networks that require encryption.
-        now_unix_s: Wall clock.
         waited_s: For how long this leader has seen this step.
     """
     if state.phase is EncryptionPhase.STABLE:

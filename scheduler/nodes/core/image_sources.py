@@ -28,8 +28,6 @@ from dray.names import NodeId, TaskId
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import ImageLookup
 
-__all__ = ["can_copy_by_name", "image_sources", "list_image_sources"]
-
 KNOWN_SOURCES_MAX: Final = 8  # nodes whose tasks have the image
 POSSIBLE_SOURCES_MAX: Final = 64  # nodes that may have it
 
@@ -45,11 +43,9 @@ def image_sources(
     """Return the nodes to ask for the image of a task, the most promising first.
 
     Args:
-        snapshot: The store.
         attempts: What nodes report of their tasks.
         connected: The nodes that can be asked, with their platforms.
         node_id: The node that needs the image.
-        task_id: Its task.
         engines_away: Nodes whose Docker Engine does not respond; asking one would take minutes.
 
     Raises:

@@ -19,14 +19,6 @@ from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.store.core.keys import node_key
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = [
-    "MeshDirectory",
-    "find_entry_changes",
-    "find_public_address",
-    "list_mesh_nodes",
-    "list_private_managers",
-]
-
 PUBLIC_ADDRESSES_MAX: Final = 4
 KEYS_MAX: Final = 2
 _KEY_LENGTH: Final = 44

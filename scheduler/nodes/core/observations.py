@@ -206,7 +206,6 @@ class Observations:
         """Start a term.
 
         Args:
-            started_s: When it began.
             expected: Registered nodes that were not down when it began. Until they have had time to
                 connect they count as recently ready, so that a leader that is cut off from most of
                 them holds back.
@@ -387,10 +386,7 @@ class Observations:
         """Apply a report from a node whose stream is up.
 
         Args:
-            node_id: The node.
-            message: The report.
             now_s: The leader's monotonic clock.
-            now_unix_s: The leader's wall clock.
 
         Returns:
             Whether a round should be made: tasks, faults, volumes or capacity have changed.

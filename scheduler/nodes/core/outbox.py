@@ -26,8 +26,6 @@ from dray.cluster.node_messages import (
 from dray.cluster.upgrades import UpgradeOrder
 from dray.model import ServiceKey, ServiceRevision, TaskSpecEntry
 
-__all__ = ["PUSH_SPECS_MAX", "UNSENT_MESSAGES_MAX", "Outbox"]
-
 UNSENT_MESSAGES_MAX: Final = 256  # a node that leaves more of them unread is disconnected
 PUSH_SPECS_MAX: Final = 12  # of at most 256 KiB each: below the 4 MiB of a message
 

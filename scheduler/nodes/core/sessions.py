@@ -42,27 +42,6 @@ from dray.names import NodeId
 from dray.scheduler.nodes.core.observations import Observations
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 
-__all__ = [
-    "LATE_TICK_THRESHOLD_S",
-    "PING_INTERVAL_S",
-    "PONG_TIMEOUT_S",
-    "PONG_TIMEOUT_WITH_WITNESSES_S",
-    "TICK_INTERVAL_S",
-    "AssignmentCommitted",
-    "ConditionsChanged",
-    "Effect",
-    "EndStream",
-    "Event",
-    "MessageReceived",
-    "RoundNeeded",
-    "SendAssignment",
-    "SendMessage",
-    "Sessions",
-    "StreamClosed",
-    "StreamOpened",
-    "TimerTicked",
-]
-
 PONG_TIMEOUT_S: Final = 1.0
 # Applies once `WITNESSES_NEEDED_FOR_SILENCE` witnesses get no response; smaller clusters wait
 # longer. With 25% packet loss, 12% of responses take longer than this, and 3% longer than 1 s.
@@ -203,7 +182,6 @@ class Sessions:
         """Handle an event; return what is to be done, in order.
 
         Args:
-            event: What happened.
             now_s: Monotonic clock; never goes back.
         """
         match event:

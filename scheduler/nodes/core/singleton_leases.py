@@ -25,8 +25,6 @@ from dray.model import SlotKey
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 
-__all__ = ["SingletonLeaseTable"]
-
 DEPUTY_LEASE_RETRY_S = 1.0  # when such a lease ends is not known
 
 
@@ -64,7 +62,6 @@ class SingletonLeaseTable:
         """Return the response to a node's lease request, and record the leases granted.
 
         Args:
-            node_id: The node.
             request: Its request. Those of one node are answered in the order in which it sent them.
             asked_at_s: When the request was received; never less than before.
             extension_s: How much longer than usual the leases last.

@@ -27,8 +27,6 @@ from dray.names import run_name
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RunOptions
 
-__all__ = ["apply_run_options", "build_run_service", "next_run_number"]
-
 SCHEDULED_TIME_ENV_VAR: Final = "DRAY_TICK"  # tells a container the scheduled time that it runs for
 
 
@@ -53,7 +51,6 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
 
     Args:
         record: The revision to run.
-        run: Identifies the run.
         now_unix_s: The creation time.
     """
     spec = record.spec

@@ -173,9 +173,7 @@ def should_reset_after_clock_change(
     A tick that has just run is not repeated, but a job never loses several ticks.
 
     Args:
-        schedule: The job's ticks.
         until_unix_s: Every tick up to this time was decided before the clock was set.
-        now_unix_s: The leader's wall clock.
     """
     following = schedule.next_time_after(now_unix_s + MISSED_AFTER_S)
     loses_several = following is not None and following < until_unix_s
@@ -193,9 +191,6 @@ def advance_ticks(
     """Return the next tick state. It must be stored before the next call.
 
     Args:
-        policy: The job's schedule and policies.
-        previous: The previous state.
-        now_unix_s: The leader's wall clock.
         is_busy: A run is, or may be, in progress.
         obstacle: Why that run is stuck; empty: it is not, as far as known.
     """

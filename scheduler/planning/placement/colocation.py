@@ -25,8 +25,6 @@ from dray.scheduler.planning.placement.fill import place_group
 from dray.scheduler.planning.placement.order import placement_order
 from dray.scheduler.planning.placement.placement_state import INFEASIBLE_RANK, PlacementState
 
-__all__ = ["ColocationTarget", "best_node_among", "choose_colocation_target"]
-
 NODES_TRIED_MAX: Final = 32
 """Nodes tried per task count, when resource sums cannot show whether all tasks fit."""
 
@@ -161,7 +159,6 @@ def _node_with_capacity(
     """Return the best node with room for as many tasks as possible of each member, or None.
 
     Args:
-        placement_state: The cluster.
         group: The group whose turn it is: it chooses among such nodes as it would among all.
         members: The tasks, in the order in which they would be placed.
         among: Nodes to look at, bool[n_nodes].

@@ -132,7 +132,6 @@ def first_refusal_reasons(
 
     Args:
         masks: The conditions, in any order.
-        n_nodes: Nodes.
 
     Returns:
         int64[n_nodes], positions in `RefusalReason`, -1 where nothing is refused; and the counts,
@@ -212,7 +211,6 @@ def topology_domains(placement_state: PlacementState, topology: str) -> NDArray[
     """Return the domain of each node, intp[n_nodes]; -1: it has none.
 
     Args:
-        placement_state: The cluster.
         topology: A label, or an attribute such as `node.id`; empty: each node is its own.
     """
     if not topology:

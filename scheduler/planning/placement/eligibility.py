@@ -33,18 +33,6 @@ from dray.model import (
 )
 from dray.scheduler.planning.placement.node import PlacementNode
 
-__all__ = [
-    "AttributeReader",
-    "attribute_reader",
-    "constraint_matcher",
-    "fits_platform",
-    "ineligibility_reason",
-    "is_eligible",
-    "may_be_eligible",
-    "required_platforms",
-    "tolerates_taints",
-]
-
 AttributeReader: TypeAlias = Callable[[PlacementNode], str | None]
 
 _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)
@@ -103,9 +91,6 @@ def is_eligible(
     """Return whether a node's attributes allow a service to run on it.
 
     Args:
-        spec: The service.
-        record: The node's entry in the registry.
-        info: What the node reported about itself.
         has_task: It runs there already: then only a taint NO_EXECUTE counts, and nothing that is
             unknown while the node's engine is away.
     """

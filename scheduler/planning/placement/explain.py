@@ -44,8 +44,6 @@ from dray.scheduler.planning.placement.smallest_change import (
 )
 from dray.units import format_bytes, format_cpus
 
-__all__ = ["explain_unplaced_slots"]
-
 _MIB: Final = 1024**2
 _LABEL_VALUES_SHOWN_MAX: Final = 5  # of a label, in a sentence
 _NEEDS_LARGER_NODE: Final = "only a node with more free capacity"
@@ -62,7 +60,6 @@ def explain_unplaced_slots(
 
     Args:
         placement_state: The cluster as it is at the group's turn.
-        group: The group.
         masks: Every condition; no node meets all of them.
         slots: The slots without a node.
     """
@@ -378,7 +375,6 @@ def _suggest_constraint_fix(
     """Return the smallest change with which a constraint would hold on the node.
 
     Args:
-        node: The node.
         constraint: The constraint that it fails.
         node_value: The node's value; None: it has no such label.
     """

@@ -46,15 +46,6 @@ from dray.scheduler.planning.placement.placement_state import (
 )
 from dray.scheduler.planning.placement.score import free_amounts_for_scoring, quantize_value_loss
 
-__all__ = [
-    "GroupPlacement",
-    "place_group",
-    "replicas_per_domain_max",
-    "replicas_per_node_target",
-    "spread_domains_by_level",
-    "zone_by_node",
-]
-
 SCORING_BATCH_SIZE: Final = 2**14
 """Entries whose steps are computed at once, to limit memory."""
 
@@ -362,7 +353,6 @@ class _NodeChooser:
         """Set the rows that will do, in order, their ranks, and how many tasks each takes.
 
         Args:
-            group: The group.
             affinity: The effect of affinities.
             look_at: Number of rows to examine, best ranks first, up to `_examined_rank_max`.
         """

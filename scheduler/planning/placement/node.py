@@ -20,22 +20,6 @@ from dray.model import (
 )
 from dray.names import NodeId
 
-__all__ = [
-    "BUILTIN_RESOURCE_NAMES",
-    "TASK_COUNT_COLUMN",
-    "HostPortRange",
-    "NodeClass",
-    "NodeRows",
-    "PlacementNode",
-    "PlacementRules",
-    "RunningTasks",
-    "TaskKind",
-    "has_required_anti_affinity",
-    "host_ports",
-    "resource_amounts_of_kind",
-    "task_kind_of",
-]
-
 BUILTIN_RESOURCE_NAMES: Final = ("cpu_millis", "memory_bytes", "disk_bytes", "pids", "tasks")
 """The first columns of the resource matrices; generic resources follow, sorted by name.
 
@@ -56,7 +40,6 @@ class RunningTasks:
     """Tasks of one service revision on one node.
 
     Attributes:
-        service: The service.
         count: Number of tasks.
         reservations: Reservations of each task.
         spec: The specification, for ports, labels, affinities and priority. None: unknown; such
@@ -85,13 +68,9 @@ class PlacementNode:
     """One node.
 
     Attributes:
-        node_id: Its id.
         name: Its name (`node.hostname`).
         capacity: Its capacity for tasks.
         is_schedulable: It may get new tasks, by its condition, availability and faults.
-        labels: Its labels.
-        taints: Its taints.
-        platform: Its platform.
         running_tasks: The tasks assigned to it, running or not, including those that have to end.
         is_manager: Its role is manager.
         address: Its IP address; empty: it is not known.

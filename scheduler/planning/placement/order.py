@@ -15,8 +15,6 @@ from dray.scheduler.planning.placement.columns.cluster import (
 from dray.scheduler.planning.placement.columns.request import TaskGroup
 from dray.scheduler.planning.placement.node import TASK_COUNT_COLUMN
 
-__all__ = ["placement_order"]
-
 AFFINITY_DEPTH_MAX: Final = 16
 """Limit of the length of a chain of affinities that is followed."""
 

@@ -52,19 +52,6 @@ from dray.scheduler.planning.placement.score import (
     quantize_value_loss,
 )
 
-__all__ = [
-    "EXCESS_REPLICAS_BIT_SHIFT",
-    "EXCESS_REPLICAS_MAX",
-    "INFEASIBLE_RANK",
-    "PREFERENCE_COST_BIT_SHIFT",
-    "PREFERENCE_COST_MAX",
-    "PRICE_BIT_SHIFT",
-    "Allocation",
-    "FreeCapacityTable",
-    "NodeRanking",
-    "PlacementState",
-]
-
 INFEASIBLE_RANK: Final = 2**62
 """Rank of a node on which the task does not fit."""
 
@@ -147,7 +134,6 @@ class Allocation:
     """A record of placed tasks, for undoing.
 
     Attributes:
-        service: The service.
         request: The requests of each.
         rows: Each once.
         task_counts: Tasks on each.
@@ -239,8 +225,6 @@ class FreeCapacityTable:
         """Begin with a view.
 
         Args:
-            view: The cluster.
-            scoring: The mix to score by.
             kept: Columns of another view's board, and the rows that differ, or None.
         """
         self.scored_columns = scoring.resource_columns
@@ -423,7 +407,6 @@ class PlacementState:
         """Begin with a view.
 
         Args:
-            view: The cluster.
             groups: The groups to be placed, for the mix.
         """
         self.view = view
@@ -477,7 +460,6 @@ class PlacementState:
         """Return the row with the lowest rank for one more task; None: there is none.
 
         Args:
-            request: The task.
             barred: Excluded rows, or None.
         """
         kind = self._ranking_for(request)
@@ -595,8 +577,6 @@ class PlacementState:
         """Place tasks of a group; the caller has checked that they fit.
 
         Args:
-            group: The group.
-            request: The requests of each task.
             rows: The rows, each once.
             counts: Number of tasks on each.
             devices: Row and device of every share of a GPU; already subtracted.
@@ -632,7 +612,6 @@ class PlacementState:
         """Limit the free amounts of a node to these.
 
         Args:
-            row: The node.
             free: int64[n_resources].
             devices: int64[n_devices].
         """

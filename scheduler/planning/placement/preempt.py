@@ -27,8 +27,6 @@ from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
 from dray.scheduler.planning.placement.placement_state import PlacementState, has_enough_gpus
 from dray.scheduler.planning.placement.result import Eviction, RefusalReason
 
-__all__ = ["PREEMPTING_SLOTS_MAX", "plan_evictions"]
-
 PREEMPTING_SLOTS_MAX: Final = 64
 """Slots of one group that may preempt in one round; the others wait for the next round."""
 

@@ -9,18 +9,6 @@ from functools import cached_property
 from dray.model import ServiceKey, SlotKey
 from dray.names import NodeId
 
-__all__ = [
-    "ClosestFittingNode",
-    "Eviction",
-    "PlacedGroup",
-    "PlacedSlot",
-    "PlacementResult",
-    "RefusalCount",
-    "RefusalReason",
-    "ResourceShortage",
-    "UnplacedSlots",
-]
-
 
 class RefusalReason(enum.Enum):
     """Why a node was refused; the value is the phrase that users see.
@@ -57,8 +45,6 @@ class PlacedSlot:
     """The node of a slot's new task.
 
     Attributes:
-        slot: The slot.
-        node_id: The node.
         gpu_ids: The devices that the task gets, by the driver's ids; empty without GPUs.
     """
 
@@ -72,7 +58,6 @@ class PlacedGroup:
     """The slots of one group that were placed.
 
     Attributes:
-        service: The service.
         slots: The slots, in order.
         node_ids: The node of each.
         gpu_ids: The devices of each; empty when the service asks for no GPUs.
@@ -100,7 +85,6 @@ class ResourceShortage:
     """A resource that a node has too little of for a task.
 
     Attributes:
-        reason: The resource.
         requested: The amount that the task needs, in the resource's unit; thousandths of GPUs.
         free: The amount that is free; of GPUs, on the devices that the task could use.
         generic_resource_name: The name of a generic resource; empty for others.
@@ -117,8 +101,6 @@ class ClosestFittingNode:
     """The node that comes closest to taking a task, and what prevents it.
 
     Attributes:
-        node_id: Its id.
-        name: Its name.
         reason: The condition that it fails, if any beside amounts.
         shortages: The resources that it has too little of.
     """
@@ -156,7 +138,6 @@ class Eviction:
 
     Attributes:
         slot: The slot that needs the capacity.
-        node_id: The node.
         service: The service whose tasks stop.
         count: The number of tasks, any of them.
     """

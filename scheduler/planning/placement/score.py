@@ -147,7 +147,6 @@ def choose_gpus(devices: NDArray[np.int64], demand: TaskDemand) -> NDArray[np.in
 
     Args:
         devices: int64[n_devices] of a node on which the task fits.
-        demand: The task.
     """
     if demand.gpu_count == 0:
         return np.zeros(0, dtype=np.intp)

@@ -62,8 +62,6 @@ def reduce_reservation(
     """Return the largest amount with which all pending tasks fit, or else at least one.
 
     Args:
-        placement_state: The cluster at the group's turn.
-        group: The group.
         masks: Every condition of one of its tasks.
         shortage: The only shortage of the nearest node, which has some of the resource.
         waiting: Tasks of the group that find no room.
@@ -149,7 +147,6 @@ def suggest_replicas_per_node(
     It is the lowest with which all waiting tasks find room; if there is none, one more than now.
 
     Args:
-        placement_state: The cluster at the group's turn.
         group: The group; its `max_replicas_per_node` is what the nearest node fails.
         masks: Every condition of one of its tasks.
         waiting: Tasks of the group that find no room.
@@ -201,8 +198,6 @@ def _count_fits_by_other_resources(
     """Return the number of tasks that each row holds by all other resources: int64[n_rows].
 
     Args:
-        placement_state: The cluster.
-        request: The requests of each task.
         rows: The nodes.
         free: int64[n_rows, n_resources], the free amounts without the `own` tasks.
         shortage: The resource to ignore, or None.

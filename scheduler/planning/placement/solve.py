@@ -56,8 +56,6 @@ from dray.scheduler.planning.placement.result import (
     UnplacedSlots,
 )
 
-__all__ = ["Placer", "place"]
-
 _NOTHING_PLACED: Final = GroupPlacement([], [])
 
 
@@ -209,7 +207,6 @@ class Placer:
         """Return why the slots after the first ones have no node.
 
         Args:
-            group: The group.
             done: Number of slots that have one.
             before: The group's own refusal, if it was the one that its gang failed for.
         """

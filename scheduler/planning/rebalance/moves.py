@@ -112,8 +112,6 @@ def unmovable_services(
     budget is 0, and whose anonymous volumes would stay behind.
 
     Args:
-        snapshot: The store.
-        observed: The reports of nodes.
         is_wanted: Returns whether a service with this `x-dray.rebalance` may be moved.
         with_data: The services whose moves are stop-first.
     """
@@ -204,9 +202,7 @@ def add_next_moves(
     """Return a run with the moves that may begin now, and whether others wait for a budget.
 
     Args:
-        context: What is stored and reported.
         node_columns: Keeps the nodes' columns from one call to the next; changed.
-        run: The run.
     """
     free = min(CONCURRENT_MOVES_MAX - len(run.moves), run.moves_left)
     if free <= 0 or any(move.is_with_data for move in run.moves):

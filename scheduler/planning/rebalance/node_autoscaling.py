@@ -21,8 +21,6 @@ from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import is_node_schedulable
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["NodeRecommendation", "NodeRecommender", "idle_nodes"]
-
 SCALE_UP_AFTER_S: Final = 30.0  # how long a service has had pending tasks
 SCALE_DOWN_AFTER_S: Final = 600.0  # how long a node has been idle
 COOLDOWN_S: Final = 300.0  # between recommendations; provisioning a node takes minutes
@@ -65,8 +63,6 @@ class NodeRecommender:
         """Return the recommendation that is due now, or None.
 
         Args:
-            snapshot: The store.
-            observed: The reports of nodes.
             pending: Why slots have no node.
             now_s: Monotonic time.
         """

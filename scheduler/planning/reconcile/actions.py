@@ -68,10 +68,8 @@ class CreateTask:
     """Place a new task for a slot that has none.
 
     Attributes:
-        slot: The slot.
         task_id: Id of the new task.
         service_revision: The revision that it runs.
-        reason: The reason.
         pinned_to: The only possible node (a volume's data is there, or the slot belongs to it), or
             None.
         pins: Volumes that get their data on the task's node: the transaction that assigns the task
@@ -96,10 +94,6 @@ class StopTask:
     """Tell a node to stop a task, which stays assigned until the node reports that it stopped.
 
     Attributes:
-        slot: The slot.
-        task_id: The task.
-        node_id: Its node.
-        reason: The reason.
         next_move: For a singleton, the move that later plans complete. It is never carried out;
             it shows whether the successor would have a node.
         needs_successor: As with `TaskAssignment`. A later stop without it confirms the order.
@@ -124,12 +118,9 @@ class MoveTask:
     commit that adds the new one; with START_FIRST it stays there, in case its node returns.
 
     Attributes:
-        slot: The slot.
         old_task_id: The task that ends.
-        old_node_id: Its node.
         task_id: Id of the new task.
         service_revision: The revision that the new task runs.
-        reason: The reason.
         order: Whether the old one ends first.
         pinned_to: The only possible node, or None.
         pins: As with `CreateTask`.

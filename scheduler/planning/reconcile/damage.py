@@ -17,13 +17,6 @@ from dray.names import NodeId
 from dray.scheduler.store.core.keys import KeyKind, assignment_key, parse_key, service_key
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = [
-    "CorruptRecords",
-    "describe_corrupt_record",
-    "find_corrupt_records",
-    "has_corrupt_assignment",
-]
-
 _PROJECT_KEY_KINDS: Final = frozenset(
     {
         KeyKind.PROJECT,

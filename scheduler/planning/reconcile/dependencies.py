@@ -26,8 +26,6 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.views import RolloutState
 
-__all__ = ["WAIT_PREFIX", "unmet_dependency_for_start", "unmet_dependency_for_update"]
-
 WAIT_PREFIX = "waits for "
 _STARTED_STATES = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
 _FAILED_ROLLOUT_STATES = frozenset(
@@ -39,7 +37,6 @@ def unmet_dependency_for_start(context: PlanningContext, record: ServiceRecord) 
     """Return what a service without tasks, or a changed job, waits for; empty: nothing.
 
     Args:
-        context: What the plan is made from.
         record: The service's newest revision.
     """
     if not record.spec.depends_on:
@@ -65,7 +62,6 @@ def unmet_dependency_for_update(context: PlanningContext, record: ServiceRecord)
     """Return what the update of a running service waits for; empty: nothing.
 
     Args:
-        context: What the plan is made from.
         record: The service's newest revision.
     """
     return _first_unmet_dependency(context, record, record, is_update=True)

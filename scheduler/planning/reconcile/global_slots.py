@@ -20,14 +20,6 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.subnets import subnet_number
 
-__all__ = [
-    "global_slot_nodes",
-    "global_stop_reason",
-    "node_slot_numbers",
-    "should_keep_until_update_proven",
-    "should_wait_for_node_return",
-]
-
 NODE_RETURN_TIMEOUT_S: Final = 300.0  # after the failover delay; outlasts the restart of a switch
 
 
@@ -40,9 +32,7 @@ def global_slot_nodes(
     """Return the nodes by slot: a slot has the number of its node's subnet, from 1.
 
     Args:
-        context: What the plan is made from.
         record: The revision that tasks are updated to.
-        held: The service's tasks by slot.
         before: The revision for nodes without a task; None: the same.
     """
     homes = {}
@@ -99,9 +89,7 @@ def should_wait_for_node_return(
     """Return whether a task stays assigned to a node that is down, to keep running if it returns.
 
     Args:
-        context: What the plan is made from.
         target_record: The revision that tasks are updated to.
-        item: The task.
     """
     key = item.task.slot.service_key
     failover_unix_s = context.failover_due_unix_s(item.node_id, key)
@@ -125,9 +113,7 @@ def should_keep_until_update_proven(
     That is the case if its own revision would still use the node.
 
     Args:
-        context: What the plan is made from.
         target_record: The revision that tasks are updated to, and that has not run well yet.
-        item: The task.
     """
     key = ServiceKey(target_record.project, target_record.spec.name)
     record = context.snapshot.service_revision(key, item.task.service_revision)

@@ -348,8 +348,6 @@ def assess_run_progress(
     """Return whether a run is making progress; one that is being stopped is not stuck.
 
     Args:
-        context: What the plan is made from.
-        record: The run.
         slots: The numbers of its slots.
     """
     run, key = record.spec.dray.run, ServiceKey(record.project, record.spec.name)

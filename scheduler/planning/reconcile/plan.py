@@ -53,8 +53,6 @@ from dray.scheduler.planning.reconcile.succession import wait_for_predecessors
 from dray.scheduler.planning.reconcile.verdicts import housekeeping_changes, store_key_of_change
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["PlanScope", "reconcile"]
-
 
 @dataclass(frozen=True, slots=True)
 class PlanScope:
@@ -80,10 +78,7 @@ def reconcile(
     """Return the changes that bring the cluster to the requested state.
 
     Args:
-        snapshot: The store at one revision.
-        observed: The reports of nodes.
         now_unix_s: The leader's wall clock, seconds; verdicts of other leaders have their own.
-        ids: Makes the ids of new tasks.
         scope: The part to plan; None: everything.
 
     Returns:

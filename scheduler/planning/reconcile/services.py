@@ -87,8 +87,6 @@ from dray.scheduler.planning.rollout import (
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState
 
-__all__ = ["ServicePlan", "plan_service", "service_display_name"]
-
 PAUSED_ROLLOUT_RECOVERY_S: Final = 60.0  # a paused update is over once its tasks have run this long
 _NOT_STARTED_EXIT_CODE: Final = (
     125  # Docker's own exit code for a container that could not be started
@@ -120,8 +118,6 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
     """Return the plan of a service.
 
     Args:
-        context: What the plan is made from.
-        key: The service.
         record: Its newest revision.
     """
     plan = ServicePlan()
@@ -846,9 +842,6 @@ def _revisions_of_waiting_slots(
     """Return the revisions of the slots that must not be updated yet: those of their last tasks.
 
     Args:
-        context: What the plan is made from.
-        key: The service.
-        step: The current step of its rollout.
         views: The slots as the rollout sees them.
         before: The revision for slots without a task while the rollout waits or has stopped; None:
             the target.

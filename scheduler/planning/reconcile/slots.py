@@ -40,15 +40,6 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import VolumeKey
 
-__all__ = [
-    "DesiredSlot",
-    "UnchangedSlotCheck",
-    "create_first_task",
-    "must_leave_node",
-    "plan_slot",
-    "stop_or_forget_tasks",
-]
-
 _PLANNED_MOVE_REASONS = frozenset(
     {ActionReason.NODE_DRAINED, ActionReason.NODE_ISOLATED, ActionReason.REBALANCED}
 )
@@ -67,7 +58,6 @@ class DesiredSlot:
     """The desired state of one slot.
 
     Attributes:
-        key: The slot.
         revision: The revision of its next task.
         spec: The specification, for conditions on its node, or None.
         may_update_now: A task of another revision is replaced now; otherwise it waits for its turn.
@@ -125,7 +115,6 @@ class UnchangedSlotCheck:
         """Return whether a slot has exactly the right task, on a node where it may stay.
 
         Args:
-            items: Its tasks.
             pinned_to: The only possible node, or None.
         """
         if len(items) != 1:
@@ -163,7 +152,6 @@ def plan_slot(
     """Return the actions that stop tasks, and those that create one.
 
     Args:
-        context: What the plan is made from.
         slot: The desired state.
         items: The slot's tasks, highest (epoch, task id) first.
     """

@@ -32,8 +32,6 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import ServicePlan, service_display_name
 from dray.scheduler.store.core.snapshot import VolumeKey
 
-__all__ = ["wait_for_predecessors"]
-
 _POLL_INTERVAL_S: Final = 1.0  # the end of another project's task triggers no plan of this one
 
 

@@ -42,10 +42,7 @@ def slots_over_budget(
     """Return the slots that must not yet leave nodes that are being drained or rebalanced.
 
     Args:
-        context: What the plan is made from.
         unavailable_max: The service's budget; None: it has none.
-        wanted: Its slots.
-        held: Its tasks by slot.
     """
     if unavailable_max is None:
         return frozenset()
@@ -83,7 +80,6 @@ def needed_static_addresses(
     """Return the static addresses that a service needs now, with the newest revision of each.
 
     Args:
-        snapshot: The store.
         key: The service; one that was removed needs none.
         in_use: The revisions that its tasks run.
     """

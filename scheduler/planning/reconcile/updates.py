@@ -318,7 +318,6 @@ class RevisionFallback:
     """The slots that return to an earlier revision.
 
     Attributes:
-        revision_by_slot: That revision, by slot.
         failed_tasks: Their failed tasks that end now, because the slot has an earlier task as well.
     """
 

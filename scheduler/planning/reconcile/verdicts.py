@@ -40,8 +40,6 @@ from dray.scheduler.store.core.records import (
     VolumePin,
 )
 
-__all__ = ["housekeeping_changes", "store_key_of_change"]
-
 _CLOCK_SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
 _SUBJECT_DELETED_REASON: Final = "its subject is gone"
 

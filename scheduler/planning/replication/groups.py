@@ -28,16 +28,6 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
 
-__all__ = [
-    "GroupVolume",
-    "ServiceImage",
-    "VolumeGroup",
-    "lineage_of",
-    "list_group_images",
-    "list_group_tasks",
-    "list_groups",
-]
-
 
 def lineage_of(pin: VolumePin) -> str:
     """Return what tells a pin's current copy from every earlier and later one."""

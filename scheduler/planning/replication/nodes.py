@@ -13,8 +13,6 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import not_ready_
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["ReplicationView"]
-
 
 @dataclass(frozen=True, slots=True)
 class ReplicationView:

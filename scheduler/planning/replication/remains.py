@@ -14,8 +14,6 @@ from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.volume_records import AnonymousPath, VolumeReplication
 
-__all__ = ["is_host_up", "is_unfenced_host_just_silent", "list_anonymous_paths", "with_remains"]
-
 ANONYMOUS_PATHS_MAX: Final = 16
 DAEMON_ABSENCE_S: Final = 15.0  # a daemon restarts, and a host powers off after it, in less
 UNFENCED_SILENCE_S: Final = 30.0  # longer than a link takes to come back

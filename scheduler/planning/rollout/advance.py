@@ -40,15 +40,6 @@ from dray.scheduler.planning.rollout.canary import CanaryInputs, CanaryProgress,
 from dray.scheduler.store.core.records import CanaryVerdict, RolloutBatch, RolloutVerdict
 from dray.views import RolloutState
 
-__all__ = [
-    "ACTIVE_ROLLOUT_STATES",
-    "STORED_BATCHES_MAX",
-    "RolloutStep",
-    "SlotRolloutStatus",
-    "advance_rollout",
-    "target_revision",
-]
-
 STORED_BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
 ACTIVE_ROLLOUT_STATES: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 """The states of a rollout that is replacing tasks."""
@@ -133,7 +124,6 @@ def advance_rollout(
         verdict: The last state of its rollout, or None.
         slots: The desired slots for the target `target_revision(record, verdict)`. They may be
             left out while the rollout is not `ACTIVE_ROLLOUT_STATES` and every task has the target.
-        now_unix_s: The leader's wall clock.
         no_way_back: Why the old revision cannot be restored; empty: it can.
         awaits: What the new revision waits for, in words: until then no more tasks are replaced. A
             rollback does not wait. Empty: it may run.

@@ -203,11 +203,9 @@ def advance_canary(
     """Advance a canary update as far as its steps allow.
 
     Args:
-        canary: The settings from the Compose file.
         verdict: Its stored progress; its steps are not over.
         slots: The desired slots; at least one.
         traffic: Request counts and promotions.
-        now_unix_s: The leader's wall clock.
     """
     # An earlier leader's clock may have been ahead: clip its times, or the update would wait.
     verdict = replace(

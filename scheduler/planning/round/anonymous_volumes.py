@@ -23,8 +23,6 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["anonymous_volume_nodes", "place_near_anonymous_volumes"]
-
 _StartAction: TypeAlias = CreateTask | MoveTask
 _GroupsAndPlacement: TypeAlias = tuple[list[TaskGroup], PlacementResult]
 
@@ -65,7 +63,6 @@ def place_near_anonymous_volumes(
     Args:
         wanted: The actions that need a node.
         homes: The result of `anonymous_volume_nodes`.
-        plan: The plan that they are from.
         place: Returns the groups and the placement of actions, without changing anything.
     """
     at_home = (

@@ -38,8 +38,6 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import moving_slo
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys
 
-__all__ = ["ROUND_TASKS_MAX", "DirtyProjects"]
-
 ROUND_TASKS_MAX: Final = 20_000  # takes about a second to plan, commit and send
 _NodeFingerprint: TypeAlias = tuple[
     NodeRecord,
@@ -104,8 +102,6 @@ class DirtyProjects:
         """Return the scope of the next round.
 
         Args:
-            snapshot: The store.
-            observed: The reports of nodes.
             is_full: All projects are due, in this round and the following ones.
             is_time: The time that a plan has named has come.
         """

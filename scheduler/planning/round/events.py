@@ -164,7 +164,6 @@ def pending_reasons_and_events(
     """Return what slots wait for, and events for those with a new reason to have no node.
 
     Args:
-        round_plan: The round.
         last_reasons: The last reason of each pending slot.
     """
     pending: dict[SlotKey, str] = {}

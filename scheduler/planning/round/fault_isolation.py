@@ -42,7 +42,6 @@ def plan_with_fault_isolation(
 
     Args:
         plan: Plans the services of a scope.
-        snapshot: The store.
         scope: The scope of the round, with its services named.
         suspects: Projects that have failed before; each is planned by itself.
 
@@ -68,7 +67,6 @@ class _BisectingPlanner:
     """The parts planned so far.
 
     Attributes:
-        plan_scope: Plans a part.
         snapshot: The store, with the assignments as the parts have changed them.
         scope: The scope of the round.
         partial_plans: The plans of the parts, in order.
@@ -171,8 +169,6 @@ class _FailedProject:
     """A project at the time when planning it failed.
 
     Attributes:
-        record: Its record.
-        services: Its services.
         failed_at_s: When it failed last, on the monotonic clock.
         reason: The failure, in words.
     """
@@ -233,8 +229,6 @@ class FailingProjects:
         """Note the results of a round.
 
         Args:
-            scope: Its scope.
-            failures: Its failures.
             snapshot: The store that it was planned from.
             now_s: Monotonic clock.
 

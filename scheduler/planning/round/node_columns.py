@@ -41,8 +41,6 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import (
 )
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["ClusterViewBuilder", "build_task_groups"]
-
 _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)  # of a node that has not connected in this term
 _GroupKey: TypeAlias = tuple[
     ServiceKey, ServiceRevision, NodeId | None, ColocationGroup | None, frozenset[NodeId] | None
@@ -83,7 +81,6 @@ class ClusterViewBuilder:
         """Return the columns for a snapshot and what was observed.
 
         Args:
-            snapshot: The store.
             observed: The reports of nodes; an unknown node gets no new tasks.
         """
         fresh: dict[NodeId, _RowInputs] = {}
@@ -112,13 +109,7 @@ class ClusterViewBuilder:
     def node_without_tasks(
         self, snapshot: Snapshot, node_id: NodeId, task_ids: Container[TaskId]
     ) -> PlacementNode | None:
-        """Return a node without some of its tasks; None: it is unknown.
-
-        Args:
-            snapshot: The snapshot of the last view.
-            node_id: The node.
-            task_ids: The tasks.
-        """
+        """Return a node without some of its tasks; None: it is unknown."""
         inputs = self._inputs_by_node.get(node_id)
         if inputs is None or inputs.assignment is None or node_id in self.errors_by_node:
             return None

@@ -88,12 +88,7 @@ def plan_round(
     """Return the plan of a round. Only `node_columns` is changed.
 
     Args:
-        snapshot: The store.
-        observed: The reports of nodes.
         node_columns: The columns of the last round.
-        epoch: The leader's term.
-        now_unix_s: Wall clock.
-        ids: Makes the ids of new tasks.
         scope: The part of the cluster to plan; None: everything.
         steps_max: Limit of the steps in a round, unless gangs need more.
     """
@@ -145,11 +140,6 @@ def with_leaving_tasks(
     """Return the groups with the nodes that tasks of their services leave.
 
     Those leave that this plan replaces or forgets, and those that were told to stop earlier.
-
-    Args:
-        groups: The groups.
-        plan: The plan.
-        held: The assigned tasks.
     """
     gone: dict[tuple[NodeId, TaskId], ServiceKey] = {}
     for action in plan.actions:
@@ -190,7 +180,6 @@ def drop_unplaced_rebalancing_moves(
     """Return the placement without the unplaced slots and evictions of rebalancing moves.
 
     Args:
-        placement: The result of placement.
         actions: The actions that it was made for.
     """
     moving = {action.slot for action in actions if action.reason is ActionReason.REBALANCED}

@@ -20,8 +20,6 @@ from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, Rem
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
 
-__all__ = ["ReplacedTasks"]
-
 HISTORY_PER_SLOT_MAX: Final = 4  # with the current task, Swarm's default of 5
 HISTORY_PER_SERVICE_MAX: Final = 50
 TRACKED_SERVICES_MAX: Final = 500  # those whose tasks were replaced last

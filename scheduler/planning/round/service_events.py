@@ -92,7 +92,6 @@ class TaskFailureEvents:
             attempts: The newest attempts, as nodes reported them.
             slot_of: Returns the slot of a task; None: it is no longer assigned.
             now_s: Monotonic clock.
-            now_unix_s: Wall clock.
         """
         before, self._previous_attempts = self._previous_attempts, attempts
         grouped: dict[tuple[ServiceKey, _TaskProblem], list[tuple[SlotKey, AttemptReport]]] = {}

@@ -37,16 +37,6 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
-__all__ = [
-    "AddTaskEdit",
-    "AssignmentEdit",
-    "AssignmentStep",
-    "RemoveTaskEdit",
-    "StopTaskEdit",
-    "build_steps",
-    "needs_node",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class AddTaskEdit:

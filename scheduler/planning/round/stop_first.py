@@ -37,8 +37,6 @@ from dray.scheduler.planning.reconcile.actions import UPDATE_REASONS
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["fall_back_to_stop_first"]
-
 SLOTS_TRIED_MAX: Final = 50  # slots that are tried in one round; the others wait for the next ones
 _AssignedTasks: TypeAlias = Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]
 
@@ -55,12 +53,8 @@ def fall_back_to_stop_first(
     """Return the plan with such updates changed to stop-first, and the placement without them.
 
     Args:
-        snapshot: The snapshot of the plan.
-        node_columns: The nodes.
         view: The view that placement used.
-        plan: The plan.
         groups: The groups that were to be placed.
-        placement: The result of placement.
         scope: The scope of the plan, or None.
     """
     if not placement.unplaced:

@@ -286,13 +286,7 @@ def _requires_colocation(spec: ServiceSpec) -> bool:
 def eviction_stops(
     snapshot: Snapshot, observed: ObservedState, evictions: Iterable[Eviction]
 ) -> list[StopTask]:
-    """Return the actions that stop displaced tasks.
-
-    Args:
-        snapshot: The snapshot of the plan.
-        observed: The reports of the plan.
-        evictions: The evictions that placement requests.
-    """
+    """Return the actions that stop displaced tasks."""
     counts: dict[tuple[NodeId, ServiceKey], int] = defaultdict(int)
     for eviction in evictions:
         counts[eviction.node_id, eviction.service] += eviction.count

@@ -55,16 +55,6 @@ from dray.scheduler.store.interface import (
     Txn,
 )
 
-__all__ = [
-    "WriteBatch",
-    "fences_of",
-    "join_if_small",
-    "merge_batches",
-    "operation_batches",
-    "step_batches",
-    "verdict_batches",
-]
-
 BATCH_KEYS_MAX: Final = TXN_KEYS_MAX - 1  # leaves room for the comparisons of leader and cluster
 BATCH_BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # a margin, since sizes are estimated
 _ENCODED_TASK_BYTES: Final = 32  # slot, id and variant of a task, see store/core/assignments.py
@@ -113,12 +103,7 @@ class WriteBatch:
 
 
 def fences_of(snapshot: Snapshot, leader: Compare) -> tuple[Compare, ...]:
-    """Return the comparisons of every transaction of a round, beside those of its own keys.
-
-    Args:
-        snapshot: The snapshot of the round.
-        leader: The fence of the term.
-    """
+    """Return the comparisons of every transaction of a round, beside those of its own keys."""
     cluster = snapshot.mod_revisions.get(CLUSTER_KEY, StoreRevision(0))
     return (leader, Compare(CLUSTER_KEY, CompareField.MOD_REVISION, cluster))
 
@@ -195,7 +180,6 @@ def step_batches(
 
     Args:
         snapshot: The snapshot that the steps were planned from.
-        steps: The steps.
         epoch: The leader's term, for the written assignments.
         keys_max: The maximum number of keys in one transaction; a larger step gets its own.
     """
@@ -227,10 +211,8 @@ class _BatchBuilder:
 
     Attributes:
         tasks_by_node: Tasks of every changed node of this round, by id.
-        changed_nodes: Nodes of this batch.
         size_bytes: An upper bound of the bytes of this batch.
         volume_pin_puts: Other writes of this batch.
-        steps: Steps of this batch.
     """
 
     snapshot: Snapshot

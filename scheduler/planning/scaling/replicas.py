@@ -62,7 +62,6 @@ def recommend_by_total(target: str, goal: float, total: float, replicas_now: int
         target: The target's key in the Compose file.
         goal: The target value per replica, > 0.
         total: The measured total, >= 0.
-        replicas_now: The current desired replica count.
     """
     return ScalingWish(
         target, goal, total / max(1, replicas_now), _round_replicas(total / goal, replicas_now)
@@ -97,12 +96,9 @@ def recommend_replicas(
 
     Args:
         record: The service; it is replicated.
-        held: Its tasks by slot.
-        observed: The node reports.
         usage: Resource usage by task; an absent task is unknown.
         metric_values: External metric values, by target.
         requests_per_s: The service's ingress request rate; None: no proxy has reported yet.
-        now_unix_s: Wall clock.
     """
     autoscale, replicas = record.spec.dray.autoscale, record.spec.mode.replicas
     assert autoscale is not None, record.spec.name
@@ -186,7 +182,6 @@ class ScalingState:
 
     Attributes:
         replicas: The last decision.
-        last_recommendation: The last recommendation.
         recent_recommendations: Recent recommendations with their times (monotonic clock), oldest
             first. Each is higher than all later ones; the others can no longer matter.
     """
@@ -211,8 +206,6 @@ def decide_replicas(
     """Return a service's next autoscaler state, with the decision in `replicas`.
 
     Args:
-        autoscale: Its autoscaling settings.
-        replicas_now: Its current desired replica count.
         recommendations: One for each target; while one is unknown, it does not scale down.
         previous: The previous state; None: this leader has not evaluated the service yet.
         now_s: Monotonic clock.

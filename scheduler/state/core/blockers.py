@@ -105,9 +105,7 @@ def drain_blockers(
     """Return one sentence for each drained node that tasks of a service cannot leave.
 
     Args:
-        snapshot: What is stored.
         memory: What the leader knows; None: the reasons are unknown.
-        tasks: The tasks of the service.
     """
     if memory is None:
         return []

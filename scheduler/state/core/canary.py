@@ -13,8 +13,6 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import CanaryStatus, RolloutState
 
-__all__ = ["canary_message", "canary_status", "traffic_percent"]
-
 
 def canary_status(
     snapshot: Snapshot, rollout: RolloutVerdict, observed: ObservedState | None
@@ -22,8 +20,6 @@ def canary_status(
     """Return a canary update's progress; None if it is not one, or its steps are over.
 
     Args:
-        snapshot: What is stored.
-        rollout: The update.
         observed: What nodes have reported; None: nobody knows.
     """
     record, verdict = snapshot.services.get(rollout.service), rollout.canary

@@ -10,8 +10,6 @@ from dray.compose.changes.diff import Change, ServiceEffect, diff_projects
 from dray.model import ProjectSpec
 from dray.views import ChangeKind, SpecChange
 
-__all__ = ["service_changes"]
-
 _CHANGES_PER_SERVICE_MAX: Final = 100  # differences reported per service
 _CHANGE_KIND_BY_EFFECT: Final = {
     ServiceEffect.CREATED: ChangeKind.CREATED,

@@ -79,8 +79,6 @@ from dray.views import (
     Task,
 )
 
-__all__ = ["HEALTH_PENDING_REASON", "ClusterState", "estimate_ports_bytes"]
-
 PROBLEMS_MAX: Final = 10
 SUMMARY_PORTS_MAX: Final = 51  # in a project summary: lists show 50, and that there are more
 NEVER_UNIX_S: Final = float("inf")
@@ -108,7 +106,6 @@ class ClusterState:
     """The cluster state at one moment, from which API responses are built.
 
     Attributes:
-        snapshot: The stored state.
         task_index: The assigned tasks of that snapshot.
         leader_state: The leader's in-memory state; None: there is no leader, or it does not
             respond.

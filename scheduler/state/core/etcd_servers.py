@@ -16,8 +16,6 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from dray.views import EtcdStatus
 
-__all__ = ["etcd_disk_full_message", "etcd_statuses"]
-
 _DISK_FULL_FAULT: Final = FaultKind.DISK_FULL
 _NO_LEADER_MESSAGE: Final = (
     "it has no leader: more than half of the servers must run and reach each other"

@@ -44,23 +44,12 @@ from dray.views import (
     UsageHistory,
 )
 
-__all__ = [
-    "LeaderInfo",
-    "LeaderState",
-    "Leadership",
-    "Relay",
-    "RelayBroker",
-    "RelayInput",
-    "RelayOutput",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class LeaderInfo:
     """The current leader, as recorded in the leader key.
 
     Attributes:
-        scheduler_id: Its id.
         epoch: Its term.
         address: Where nodes and users reach it.
         node_id: Node id of its host; None: no node.

@@ -18,17 +18,6 @@ from dray.scheduler.store.core.keys import assignment_key, node_key
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = [
-    "find_node",
-    "find_project",
-    "find_revision",
-    "find_service",
-    "project_spec",
-    "refuse_if_unreadable",
-    "revisions_of",
-    "services_of",
-]
-
 _QUOTED_NAME_CHARS_MAX: Final = 100  # characters of a name that does not exist
 _MANAGER_DIRECTORY: Final = OWN_FOLDER.rpartition("/")[0]
 _MANAGED_ETCDCTL_FLAGS: Final = (
@@ -86,8 +75,6 @@ def services_of(
     """Return the newest revisions of a project's services, by name.
 
     Args:
-        snapshot: The store.
-        project: The project.
         with_runs: With the runs of jobs, which no file names.
     """
     return {

@@ -30,7 +30,6 @@ from dray.views import RolloutState
 if TYPE_CHECKING:
     from dray.scheduler.state.core.cluster import ClusterState
 
-__all__ = ["RevisionOutcomes", "observed_outcome"]
 
 # A task that has restarted this often and has not stayed up that long is in a crash loop.
 _CRASH_LOOP_RESTARTS: Final = 3

@@ -15,8 +15,6 @@ from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.units import format_bytes, format_cpus
 from dray.views import NodeRefusal
 
-__all__ = ["LISTED_NODES_MAX", "node_refusals"]
-
 LISTED_NODES_MAX: Final = 100
 MIB: Final = 1024**2
 _REASONS_MEASURED_IN_BYTES: Final = frozenset({RefusalReason.MEMORY, RefusalReason.DISK})

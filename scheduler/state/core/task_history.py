@@ -9,8 +9,6 @@ from dray.model import AttemptReport, AttemptState, ServiceKey
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.views import SlotState, Task
 
-__all__ = ["task_history"]
-
 EARLIER_ATTEMPTS_MAX: Final = 4  # earlier containers of one task
 _SLOT_STATE_BY_ATTEMPT_STATE: Final = {
     AttemptState.COMPLETED: SlotState.COMPLETED,

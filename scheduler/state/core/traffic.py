@@ -15,14 +15,6 @@ from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, Se
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 
-__all__ = [
-    "RATE_WINDOW_S",
-    "TRACKED_ENTRIES_MAX",
-    "RequestStats",
-    "TrafficAggregator",
-    "TrafficRates",
-]
-
 RATE_WINDOW_S: Final = 60.0
 RATE_REFRESH_INTERVAL_S: Final = 2.0  # as often as nodes report
 BUCKET_WIDTH_S: Final = 5.0

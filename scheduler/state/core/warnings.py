@@ -51,7 +51,6 @@ def crash_warning(
     Args:
         report: Its newest attempt.
         earlier: Those before, newest first, as far as this leader has seen them.
-        now_unix_s: The leader's wall clock.
     """
     watch_s = required_stable_uptime_s(report.short_runs_s)
     is_loop = is_looping(report, now_unix_s)
@@ -81,7 +80,6 @@ def describe_disconnected_node(
     """Return why the leader cannot send to a node: "node host1 is down (last seen 4 min ago)".
 
     Args:
-        name: The node's name.
         condition: Its condition, which lags up to one tick behind the loss of its stream.
         disconnected_for_s: The time since its stream was lost; None: it had none in this term.
     """

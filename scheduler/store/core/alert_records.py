@@ -6,12 +6,6 @@ from dataclasses import dataclass, field
 
 from dray.views import AlertTarget, Problem
 
-__all__ = [
-    "AlertTargetRecord",
-    "ProblemLog",
-    "TrackedProblem",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class AlertTargetRecord:
@@ -34,7 +28,6 @@ class TrackedProblem:
 
     Attributes:
         topic: With the subject it identifies the problem, whose kind may change.
-        problem: The problem.
         notified: The targets that were notified that it lasts.
         unaware: Once it has ended: the targets that are still to be notified.
     """

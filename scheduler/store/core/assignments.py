@@ -47,8 +47,6 @@ from dray.model import (
 )
 from dray.names import ID_LENGTH, ClusterId, NodeId, TaskId
 
-__all__ = ["TASKS_PER_SERVICE_MAX", "DamagedValue", "pack_assignment", "unpack_assignment"]
-
 TASKS_PER_SERVICE_MAX: Final = 65_535  # tasks of one service on one node; a node has 508 addresses
 _FORMAT_V1: Final = 1
 _FORMAT_WITH_DEVICES: Final = 2
@@ -107,7 +105,6 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
 
     Args:
         data: The value of the key.
-        mod_revision: The key's.
 
     Raises:
         DamagedValue: The bytes are malformed, or from a newer version of dray.

@@ -64,7 +64,6 @@ def decode_as(item: Item, cls: type[_StoredT]) -> _StoredT:
 
     Args:
         item: An item of a key whose values are of that class.
-        cls: The class.
 
     Raises:
         DamagedValue: The value cannot be read; the message names the key.

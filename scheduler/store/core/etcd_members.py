@@ -6,18 +6,6 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import assert_never
 
-__all__ = [
-    "Added",
-    "Member",
-    "Membership",
-    "MembershipChange",
-    "Moved",
-    "Promoted",
-    "Published",
-    "Removed",
-    "replay_changes",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Member:

@@ -23,17 +23,6 @@ from dray.scheduler.store.core.records import EventBatch
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put
 
-__all__ = [
-    "EVENTS_PER_SLOT",
-    "EVENT_DRAFTS_MAX",
-    "EventDraft",
-    "desired_state_events",
-    "event_puts",
-    "events_newest_first",
-    "limit_drafts",
-    "project_of_event",
-]
-
 EVENTS_PER_SLOT: Final = 20  # adding an event rewrites its slot, about 5 kB
 EVENT_DRAFTS_MAX: Final = 1_000  # per round; the rest are only counted
 _MESSAGE_CHARS_MAX: Final = 1_000  # characters of a message
@@ -82,7 +71,6 @@ def event_puts(
     Args:
         events: The ring, by slot, as `Snapshot.events`.
         drafts: What to add, in order; beyond `EVENT_DRAFTS_MAX` they are only counted.
-        now_unix_s: Their time.
         events_max: Events that are kept (`ClusterLimits.events_max`), >= 1.
         projects: The existing projects; removed ones have no share.
     """

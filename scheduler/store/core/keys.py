@@ -31,61 +31,6 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.views import Silence, Upgrade, User
 
-__all__ = [
-    "CA_KEY",
-    "CLUSTER_KEY",
-    "DEPUTY_LEASES_PREFIX",
-    "EVENT_SLOT_MAX",
-    "GOSSIP_KEYRING_KEY",
-    "KEY_NUMBER_MAX",
-    "KEY_ROOT",
-    "LEADER_KEY",
-    "MIGRATED_MARKER_KEY",
-    "MIGRATION_TARGET_KEY",
-    "PROBLEMS_KEY",
-    "PUBLISHED_PORTS_GUARD_KEY",
-    "REBALANCING_SETTINGS_KEY",
-    "REBALANCING_STATUS_KEY",
-    "SEALING_KEYS_KEY",
-    "UPGRADE_KEY",
-    "KeyKind",
-    "ParsedKey",
-    "alert_target_key",
-    "assignment_key",
-    "backup_status_key",
-    "backup_target_key",
-    "content_key",
-    "cron_key",
-    "deploy_key_key",
-    "environment_key",
-    "event_key",
-    "ingress_key",
-    "job_key",
-    "node_key",
-    "node_name_key",
-    "node_verdict_key",
-    "parse_key",
-    "pending_change_key",
-    "prefix_of",
-    "project_key",
-    "removed_node_key",
-    "request_key",
-    "revision_key",
-    "rollout_key",
-    "run_key",
-    "scaling_key",
-    "scheduler_key",
-    "service_key",
-    "silence_key",
-    "staged_change_key",
-    "subnet_key",
-    "sync_key",
-    "token_key",
-    "user_key",
-    "vip_key",
-    "volume_key",
-]
-
 KEY_ROOT: Final = "/dray/v1/"
 CA_KEY: Final = KEY_ROOT + "authority"
 CLUSTER_KEY: Final = KEY_ROOT + "cluster"
@@ -270,8 +215,6 @@ def content_key(project: str, kind: ContentKind, key: str, digest: bytes) -> str
     """Return the key of a config's, secret's or credential's `ContentRecord`.
 
     Args:
-        project: Whose it is.
-        kind: What it is for.
         key: Key in the Compose file, or the registry's host.
         digest: Of the content: a new content has a new key, and the old one stays while it is used.
     """
@@ -282,7 +225,6 @@ def environment_key(project: str, digest: str) -> str:
     """Return the key of an `EnvironmentRecord`.
 
     Args:
-        project: Whose services have it.
         digest: SHA-256 of the record's bytes, in hexadecimal digits.
     """
     return _build_key(KeyKind.ENVIRONMENT, (project, digest))

@@ -34,59 +34,12 @@ from dray.views import (
     SyncSpec,
 )
 
-__all__ = [
-    "ApplyUndo",
-    "AuthorityRecord",
-    "BorrowedName",
-    "CanaryVerdict",
-    "ContentRecord",
-    "CronVerdict",
-    "DeployKeyRecord",
-    "EnvironmentRecord",
-    "EventBatch",
-    "IngressKey",
-    "JobVerdict",
-    "KeyringRecord",
-    "LeaderRecord",
-    "MoveRecord",
-    "MovesRecord",
-    "MovesRun",
-    "NodeVerdict",
-    "PendingRecord",
-    "ProjectRecord",
-    "Promotion",
-    "RebalanceOrder",
-    "RebalancingRecord",
-    "RequestRecord",
-    "RevisionCounter",
-    "RolloutBatch",
-    "RolloutVerdict",
-    "RunVerdict",
-    "ScalingVerdict",
-    "SchedulerRecord",
-    "SealedKey",
-    "SealingRecord",
-    "ServiceUndo",
-    "SigningKey",
-    "StagedRecord",
-    "StagedWrite",
-    "SyncDeployment",
-    "SyncRecord",
-    "SyncedService",
-    "TaskMove",
-    "TokenRecord",
-    "VolumeCopy",
-    "VolumePin",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class LeaderRecord:
     """The elected leader. Its generation and its key's create revision form the epoch.
 
     Attributes:
-        scheduler_id: The scheduler.
-        cluster_id: Its cluster.
         generation: Generation of the cluster when it was elected.
         address: Where nodes and users reach it, "10.0.0.1:7400".
         node_id: Node id of its host; None: it runs on a host that is no node.
@@ -114,7 +67,6 @@ class SchedulerRecord:
     """A running scheduler; the key is on a lease.
 
     Attributes:
-        scheduler_id: The scheduler.
         address: Where nodes and users reach it, "10.0.0.1:7400".
         version: Its version of dray.
         node_id: Node id of its host; None: it runs on a host that is no node.
@@ -257,7 +209,6 @@ class ContentRecord:
     """The bytes of a config, a secret or credentials; they never show in `repr`.
 
     Attributes:
-        ref: What it is.
         content: The bytes; encrypted for secrets and credentials.
         salt: Salt of the digest; empty for configs.
         sealed_by: Number of the key that encrypted it; 0: it is not encrypted.
@@ -335,7 +286,6 @@ class JobVerdict:
     """The final result of one slot of a job.
 
     Attributes:
-        slot: The slot.
         service_revision: The revision that it ran.
         exit_code: 0: it completed.
         reason: The reason that its node reported, for display; may be empty.
@@ -362,7 +312,6 @@ class VolumeCopy:
     """A stale copy of a volume, which another copy has replaced.
 
     Attributes:
-        node_id: Its node.
         node_name: Name of that node; empty: not known.
         generation: Its generation; 0: not known.
         is_made: Its node had reported it, so a report without it shows that it is gone.
@@ -379,9 +328,7 @@ class VolumePin:
     """The node that holds the current copy of a volume's data.
 
     Attributes:
-        project: The project.
         volume: Name of the Docker volume, or path of the bind mount.
-        node_id: The node.
         since_unix_s: When it was pinned.
         is_made: The node has reported the volume, so it is never created again, which would lose
             its data.
@@ -433,7 +380,6 @@ class NodeVerdict:
     """The leader's stored record that a node is down or was removed.
 
     Attributes:
-        node_id: The node.
         down_since_unix_s: When it went down or was removed; 0: it is not down, or was just removed.
         by: The user who has just removed it; empty: nobody has, or unknown.
     """
@@ -519,8 +465,6 @@ class RolloutVerdict:
     """The state of a service's rollout to another revision.
 
     Attributes:
-        service: The service.
-        state: Its state.
         from_revision: The revision that is replaced, and restored when the rollout fails.
         to_revision: The revision that replaces it.
         started_unix_s: When it began.
@@ -548,7 +492,6 @@ class CronVerdict:
     """The progress of a job's cron schedule.
 
     Attributes:
-        service: The job.
         tick_unix_s: All scheduled times up to this one have been handled.
         schedule: The schedule that it refers to, with its time zone. A changed schedule starts from
             when it is first seen.
@@ -597,7 +540,6 @@ class ScalingVerdict:
     """The replica count that the autoscaler chose for a service.
 
     Attributes:
-        service: The service.
         service_revision: The revision that it applies to; a newer one starts with its own count.
         replicas: Overrides the revision's replica count.
         since_unix_s: When that was decided.
@@ -708,7 +650,6 @@ class SyncedService:
     """A service as a sync applied it.
 
     Attributes:
-        name: Its name.
         service_revision: Its revision after the apply.
         request_id: The call that created that revision; numbers start again after `dray down`.
         fingerprint: Digest of what counts as drift; the revision itself may be pruned.
@@ -748,8 +689,6 @@ class SyncRecord:
     """A project that follows a git branch.
 
     Attributes:
-        project: The project.
-        spec: What it follows.
         request_id: The call that set `spec`, `user` and `credentials`.
         user: The user whose rights it has; empty in a cluster without users.
         user_created_unix_s: Distinguishes that user from a later one of the same name.
@@ -851,7 +790,6 @@ class RebalanceOrder:
     """A user's request to rebalance.
 
     Attributes:
-        run_id: Id of the run.
         goal: What it aims at.
         moves_max: Most moves.
         by: Who asked; empty: unknown.
@@ -883,9 +821,7 @@ class TaskMove:
     """One task that rebalancing moves to another node.
 
     Attributes:
-        slot: Its slot.
         task_id: The task that stops once its replacement runs.
-        from_node: Its node.
         to_node: The node of its successor.
         since_unix_s: When this was decided.
         is_given_up: The replacement failed to run: it is stopped, and the task stays.
@@ -908,7 +844,6 @@ class MovesRun:
     """One rebalancing operation and its progress.
 
     Attributes:
-        run_id: Its id.
         goal: What it aims at.
         is_automatic: The cluster began it by itself.
         reason: Why it began.
@@ -918,7 +853,6 @@ class MovesRun:
         moves_left: How many further moves it may begin.
         moved: Tasks that have moved.
         failed: Tasks whose successor did not run.
-        moves: Moves in progress.
         left_alone: Services that it skips from now on, because one of their moves failed.
     """
 

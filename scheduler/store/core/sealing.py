@@ -24,8 +24,6 @@ from dray.scheduler.store.core.alert_records import AlertTargetRecord
 from dray.scheduler.store.core.records import ContentRecord, IngressKey, SyncRecord
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 
-__all__ = ["KEYS_MAX", "KEY_BYTES", "NO_SEALER", "Sealer", "key_number", "read_keys", "split_keys"]
-
 KEY_BYTES: Final = 32
 KEYS_MAX: Final = 8
 _NONCE_BYTES: Final = 12

@@ -23,15 +23,6 @@ from dray.scheduler.store.core.records import EnvironmentRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put
 
-__all__ = [
-    "SHARED_ENVIRONMENT_BYTES_MIN",
-    "EnvironmentEncoder",
-    "environment_bytes",
-    "environment_of",
-    "shared_environment_key_of",
-    "with_environment",
-]
-
 SHARED_ENVIRONMENT_BYTES_MIN: Final = 4_096  # smaller ones are not worth a key of their own
 INLINE_BYTES_MAX: Final = 524_288  # of all environments of one write; it has a transaction of 1 MiB
 _DIGEST_PREFIX: Final = "sha256:"

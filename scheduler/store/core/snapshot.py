@@ -83,7 +83,6 @@ class Snapshot:
             replica count. Tasks of a service that is not here must stop.
         revisions: Older revisions, for tasks that still run them and for users. The newest one is
             in `services`, and moves here when another one follows or the service is removed.
-        nodes: The node records.
         assignments: What every node should run. A node without one was never assigned anything:
             that is *unknown*, not empty.
         volume_pins: The nodes that hold volumes' data.
@@ -91,10 +90,8 @@ class Snapshot:
         job_verdicts: The results of jobs' slots that ended.
         projects: The projects, without their services.
         contents: Configs, secrets and credentials without their bytes, by key of the store.
-        keyring: Keys of gossip.
         leader: The leader; None: there was none at that revision.
         schedulers: The running schedulers.
-        node_names: Nodes by name.
         subnets: Nodes by the position of their subnet in the cluster's range.
         vips: Services by their address in the services' range.
         node_verdicts: The leader's records of nodes that are down or removed.
@@ -122,7 +119,6 @@ class Snapshot:
         backup_statuses: The results of the backup policies of volumes.
         alert_targets: The URLs that are notified of problems, by name.
         silences: The silences, also expired ones, by the last part of their key.
-        problem_log: The problems, or None.
         upgrade: The latest upgrade of dray, or None.
         mod_revisions: Mod revision of every existing key, for compare-and-set.
         damaged: Keys whose values cannot be read, and why. Of the other mappings only

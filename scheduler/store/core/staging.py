@@ -39,18 +39,6 @@ from dray.scheduler.store.interface import (
     Txn,
 )
 
-__all__ = [
-    "PART_BYTES_MAX",
-    "PART_KEYS_MAX",
-    "KeyReservation",
-    "finish_staged_change",
-    "operation_size_bytes",
-    "reserve_keys",
-    "split_into_transactions",
-    "stage_change",
-    "store_prerequisite_values",
-]
-
 PART_KEYS_MAX: Final = TXN_KEYS_MAX - 1  # one is for the part's own key
 PART_BYTES_MAX: Final = TXN_BYTES_MAX - 65_536  # the rest is for per-write overhead
 

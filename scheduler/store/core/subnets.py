@@ -7,8 +7,6 @@ import ipaddress
 
 from dray.model import ClusterRecord
 
-__all__ = ["subnet_count", "subnet_number", "subnet_of"]
-
 
 def subnet_count(cluster: ClusterRecord) -> int:
     """Return the number of subnets in the cluster's range."""

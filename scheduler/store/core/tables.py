@@ -49,15 +49,12 @@ from dray.scheduler.store.core.snapshot import Leader, Snapshot
 from dray.scheduler.store.core.subnets import subnet_of
 from dray.scheduler.store.interface import Change, Item
 
-__all__ = ["DecodedChange", "StoreTables", "decode_change"]
-
 
 @dataclass(frozen=True, slots=True)
 class DecodedChange:
     """A change with its key parsed and its value decoded.
 
     Attributes:
-        key: The parsed key.
         raw_key: The key as stored.
         item: The item; None: it was deleted.
         value: Its value; None: it was deleted, or the value is not kept in memory.

@@ -23,8 +23,6 @@ class ReplicaPromotion:
     """The record that a replica took over from an earlier copy of a volume.
 
     Attributes:
-        generation: Of the earlier copy.
-        lineage: Of the earlier copy.
         snapshot_id: Its snapshot that became the next copy.
         leases: Its leases. No witness renews them, so they keep its node from writing.
     """
@@ -134,7 +132,6 @@ class BackupTargetRecord:
     """A place for backups.
 
     Attributes:
-        name: Its name.
         spec: Where it is.
         credentials: A `BackupCredentials`, encrypted.
         sealed_by: Number of the key that encrypted them; 0: they are not encrypted.
@@ -157,12 +154,9 @@ class BackupStatus:
     """The results of a volume's backup policy.
 
     Attributes:
-        project: The project.
         volume: Docker's name of the volume, or the path of the bind mount.
         url: The repository that the results refer to.
         since_unix_s: When the policy first applied with that repository.
-        backups: Its backups.
-        verifications: The verifications of its backups.
         warning: Why its last backup protects less than it seems to; empty: it does not.
         shrinkage: Why its newest backup is suspect; empty: it is not.
         verified_backup_id: The backup that last passed a verification; empty: none, or unknown.

@@ -33,20 +33,6 @@ from dray.scheduler.store.etcd.messages import FailureKind, classify_failure, re
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import ETCD_PINGS, Tls, client_channel
 
-__all__ = [
-    "RESPONSE_BYTES_MAX",
-    "CallEffect",
-    "EtcdCredentials",
-    "EtcdEndpoint",
-    "EtcdEndpointPool",
-    "EtcdMethod",
-    "EtcdTimeouts",
-    "NotApplied",
-    "OutcomeUnknown",
-    "classify_rpc_error",
-    "is_task_cancelled",
-]
-
 Q = TypeVar("Q", bound=Message)
 A = TypeVar("A", bound=Message)
 T = TypeVar("T")

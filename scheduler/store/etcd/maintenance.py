@@ -17,8 +17,6 @@ from dray.scheduler.store.etcd.calls import (
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.scheduler.store.interface import Compacted
 
-__all__ = ["COMPACT_METHOD", "STATUS_METHOD", "is_out_of_space", "reclaim_space"]
-
 COMPACT_METHOD: Final[EtcdMethod[pb.CompactionRequest, pb.CompactionResponse]] = EtcdMethod(
     "/etcdserverpb.KV/Compact", pb.CompactionResponse
 )

@@ -18,13 +18,6 @@ from dray.scheduler.store.etcd.store import EtcdStore
 from dray.scheduler.store.interface import StoreStatus
 from dray.tls import Tls
 
-__all__ = [
-    "are_all_members_healthy",
-    "fetch_current_members_status",
-    "sync_member_addresses",
-    "voting_member_addresses",
-]
-
 _POLL_INTERVAL_S: Final = 5.0
 _LIST_TIMEOUT_S: Final = 2.0  # a leader notices the loss of quorum only after a moment
 
@@ -99,7 +92,6 @@ async def sync_member_addresses(
         first: This host's server, which is preferred while it responds.
         tls: Returns the certificate for etcd.
         stores: Returns the clients.
-        clock: The time.
     """
     known: tuple[HostPort, ...] = (first,)
     members: EtcdMembershipClient | None = None

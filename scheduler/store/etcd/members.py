@@ -29,8 +29,6 @@ from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 from dray.utils.polling import poll
 
-__all__ = ["EtcdMember", "EtcdMembershipClient", "format_initial_cluster", "list_members"]
-
 _T = TypeVar("_T")
 
 _MEMBER_LIST_METHOD: Final[EtcdMethod[pb.MemberListRequest, pb.MemberListResponse]] = EtcdMethod(
@@ -96,7 +94,6 @@ def format_initial_cluster(members: Sequence[EtcdMember], peer_url: str, name: s
     Args:
         members: All members: etcd refuses to start with one too few or too many.
         peer_url: The one that will start.
-        name: Its name.
     """
     return ",".join(
         f"{name if peer_url in member.peer_urls else _display_name(member)}={url}"
@@ -128,7 +125,6 @@ class EtcdMembershipClient:
         Args:
             addresses: Addresses of running servers; one is enough.
             tls: Certificates, or None for plain text on this host.
-            limits: Timeouts.
         """
         self._endpoints = EtcdEndpointPool(
             addresses,
@@ -151,7 +147,6 @@ class EtcdMembershipClient:
         """Add a server as a learner, unless it is a member; return its `initial-cluster`.
 
         Args:
-            name: Its name.
             peer_url: Where the others will find it.
             has_data: It has this cluster's etcd data. One that has lost it rejoins as a new member,
                 because Raft forbids a member to forget its votes.
@@ -247,7 +242,6 @@ class EtcdMembershipClient:
         """Remove a server permanently; return whether there was one.
 
         Args:
-            name: Its name.
             peer_url: Where it is; finds also one that has never started and so has no name.
 
         Raises:

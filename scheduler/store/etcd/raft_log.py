@@ -25,8 +25,6 @@ from dray.scheduler.store.core.etcd_members import (
 )
 from dray.scheduler.store.etcdpb import storage_pb2 as pb
 
-__all__ = ["decode_member", "read_logged_membership"]
-
 RECORD_BYTES_MAX: Final = 64 * 1024**2  # a log file's size; a request has at most 1.5 MiB
 _ENTRY_RECORD: Final = 2
 _MEMBER_CHANGE_ENTRY: Final = 1
@@ -41,8 +39,6 @@ def read_logged_membership(
     """Return the membership at a committed position of the log.
 
     Args:
-        data_directory: etcd's data.
-        index: The position.
         accepted_ids: As for `replay_changes`.
 
     Raises:

@@ -23,8 +23,6 @@ from dray.scheduler.store.etcd.calls import (
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.tls import Tls
 
-__all__ = ["save_snapshot"]
-
 _RANGE_METHOD: Final[EtcdMethod[pb.RangeRequest, pb.RangeResponse]] = EtcdMethod(
     "/etcdserverpb.KV/Range", pb.RangeResponse
 )
@@ -41,7 +39,6 @@ async def save_snapshot(
     """Write the database of the first server that answers, with its digest, as etcd restores it.
 
     Args:
-        addresses: Of the servers.
         tls: Certificates, or None for plain text on this host.
         write: Called with each chunk in order, in a thread.
 

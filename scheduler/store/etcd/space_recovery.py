@@ -17,8 +17,6 @@ from dray.errors import DrayError, PermissionDenied
 from dray.scheduler.store.etcd.store import EtcdStore
 from dray.utils.backoff import Backoff
 
-__all__ = ["run_space_recovery"]
-
 POLL_INTERVAL_S: Final = 10.0  # on average; jitter keeps schedulers without a leader apart
 # Current values may fill the quota by themselves. Then the alarm returns, and attempts back off.
 PAUSE_MIN_S: Final = 30.0
@@ -40,11 +38,7 @@ async def run_space_recovery(
     """Free space whenever etcd is full, until cancelled.
 
     Args:
-        store: The client.
         is_responsible: Returns whether this scheduler leads, or none does.
-        clock: The time.
-        rng: Draws the jitter.
-        log: Gets each attempt and its outcome.
     """
     pause_s, recurs_before_s = PAUSE_MIN_S, float("-inf")
     while True:

@@ -55,8 +55,6 @@ from dray.scheduler.store.interface import (
 )
 from dray.tls import Tls
 
-__all__ = ["EtcdStore"]
-
 _RANGE_METHOD: Final[EtcdMethod[pb.RangeRequest, pb.RangeResponse]] = EtcdMethod(
     "/etcdserverpb.KV/Range", pb.RangeResponse
 )
@@ -100,8 +98,6 @@ class EtcdStore:
             addresses: Of every server; the first is preferred until it fails.
             tls: Certificates, or None for plain text.
             insecure: Allow plain text beyond this host.
-            rng: Draws the jitter of retries.
-            limits: Timeouts.
             log: Gets a line for every failure that is retried.
             login: A user of etcd; None: etcd needs none, or the certificate names the user.
         """

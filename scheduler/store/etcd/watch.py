@@ -40,8 +40,6 @@ from dray.scheduler.store.etcd.messages import build_watch_request, to_change
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
 from dray.scheduler.store.interface import Change, Compacted, RevisionChanges
 
-__all__ = ["EtcdWatch"]
-
 WATCH_METHOD: Final[EtcdMethod[pb.WatchRequest, pb.WatchResponse]] = EtcdMethod(
     "/etcdserverpb.Watch/Watch", pb.WatchResponse
 )
@@ -66,9 +64,7 @@ class EtcdWatch(AsyncIterator[RevisionChanges]):
         """Describe a watch; the first `anext` opens it.
 
         Args:
-            endpoints: The servers.
             store_revision: A linearizable read of the store's newest revision.
-            prefix: What to watch.
             after: The last revision that is known already.
         """
         self._endpoints = endpoints

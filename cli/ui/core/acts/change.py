@@ -29,26 +29,6 @@ from dray.views import Project
 if TYPE_CHECKING:
     from dray.cli.ui.core.state import SessionState
 
-__all__ = [
-    "backup_volume",
-    "copy_volume_files",
-    "current_replicas_text",
-    "default_backup_name",
-    "default_copy_arguments",
-    "label_selected_node",
-    "make_availability_handler",
-    "move_volume",
-    "prune_unused_images",
-    "remove_selection",
-    "restart_selected_services",
-    "restore_volume",
-    "revert_to_selected_revision",
-    "run_dray_command",
-    "run_selected_job",
-    "scale_selected_services",
-    "start_selected_services",
-    "stop_selected_services",
-]
 
 REPLICAS_MAX: Final = 1_000_000
 

@@ -18,34 +18,6 @@ from dray.views import Job, Node, Problem, Project, Service, Task
 if TYPE_CHECKING:
     from dray.cli.ui.core.state import SessionState
 
-__all__ = [
-    "clear_or_go_back",
-    "copy_selection",
-    "current_filter",
-    "default_file_name",
-    "last_search_text",
-    "make_next_match_handler",
-    "make_open_page_handler",
-    "make_open_tab_handler",
-    "make_scroll_handler",
-    "make_sort_column_handler",
-    "make_switch_tab_handler",
-    "open_selected",
-    "open_shell",
-    "quit_ui",
-    "save_page_text",
-    "search_text",
-    "set_filter",
-    "set_log_start_time",
-    "show_previous_logs",
-    "show_problems",
-    "show_secrets",
-    "sort_by_column",
-    "toggle_mark",
-    "toggle_mark_all",
-    "toggle_timestamps",
-    "toggle_wrap",
-]
 
 _SELECTION_NEEDED: Final = "Select or mark services of one project"
 

@@ -12,7 +12,6 @@ from dray.views import Job, Node, Problem, Project, Service, Task
 if TYPE_CHECKING:
     from dray.cli.ui.core.state import SessionState
 
-__all__ = ["page_for_selection", "selected_services"]
 
 _PER_SLOT_PAGES: Final = (
     PageKind.LOGS,

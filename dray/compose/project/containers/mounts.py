@@ -15,8 +15,6 @@ from dray.model import (
     VolumeOptions,
 )
 
-__all__ = ["convert_file_mounts", "convert_mounts"]
-
 _MOUNT_KINDS_BY_NAME: Final = {kind.name.lower(): kind for kind in MountKind}
 _MOUNT_OPTION_KEYS: Final = ("bind", "volume", "tmpfs", "image")
 _FILE_MODE_MAX: Final = 0o7777

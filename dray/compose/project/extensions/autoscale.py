@@ -12,8 +12,6 @@ from typing import Final
 from dray.compose.project.reader import ConfigCursor
 from dray.model import Autoscale, PrometheusTarget, QueueTarget, ServiceExtensions
 
-__all__ = ["SWARM_AUTOSCALER_LABEL", "convert_autoscale", "resolve_autoscale_settings"]
-
 SWARM_AUTOSCALER_LABEL: Final = "swarm.autoscaler"
 _SWARM_AUTOSCALER_CPU_PERCENT: Final = 77  # with the tolerance of 10 %: more from 85 % on
 _REPLICAS_MAX: Final = 1_000_000

@@ -14,8 +14,6 @@ from dray.compose.project.reader import ConfigCursor
 from dray.compose.schema.xdray_keys import X_DRAY_KEY
 from dray.model import IngressRoute, IngressScheme, PortProtocol, PublishedPort, PublishMode
 
-__all__ = ["X_PORTS_KEY", "convert_host_ports", "convert_routes", "route_cursors"]
-
 X_PORTS_KEY: Final = "x-ports"
 _HOST_PORT_SUFFIX: Final = "@host"
 _PORT_MAX: Final = 65_535

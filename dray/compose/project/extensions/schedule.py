@@ -16,16 +16,6 @@ from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND, MissedTicks, Overlap
 from dray.units import parse_duration
 
-__all__ = [
-    "JobSchedule",
-    "expand_shorthand",
-    "parse_schedule",
-    "parse_time_zone",
-    "schedule_from_labels",
-    "schedule_from_x_dray",
-    "schedule_problem",
-]
-
 _MONTH_NAMES: Final = (
     *("jan", "feb", "mar", "apr", "may", "jun"),
     *("jul", "aug", "sep", "oct", "nov", "dec"),

@@ -14,8 +14,6 @@ from typing import Any, Final, TypeAlias
 
 from dray.compose.types import KeyPath
 
-__all__ = ["RewriteResult", "rewrite_references"]
-
 _ServiceConfig: TypeAlias = dict[str, Any]
 
 _CONTAINER_PREFIX: Final = "container:"

@@ -40,7 +40,6 @@ def with_pre_start_jobs(cursor: ConfigCursor, service: ServiceSpec) -> tuple[Ser
     """Return the jobs for a service's `pre_start` steps, followed by the service.
 
     Args:
-        cursor: The service in the file.
         service: Its converted spec.
     """
     steps = cursor.child(_PRE_START_KEY)

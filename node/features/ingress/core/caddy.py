@@ -36,14 +36,6 @@ from dray.node.features.ingress.core.upstreams import (
     build_server_options,
 )
 
-__all__ = [
-    "ADMIN_HOST_HEADER",
-    "DRY_RUN_ADDRESS",
-    "build_caddy_config",
-    "build_dry_run_config",
-    "summarize_load_error",
-]
-
 ADMIN_HOST_HEADER: Final = "dray"  # of the daemon's requests to the proxy
 DRY_RUN_ADDRESS: Final = "dry-run:none"
 ERROR_CHARS_MAX: Final = 300
@@ -70,7 +62,6 @@ def build_caddy_config(
     """Return the Caddy configuration of a node's proxy.
 
     Args:
-        config: The ingress configuration from the leader.
         directory: The directory of the proxy's admin socket, as the proxy sees it.
         resolver: Address of the node's DNS server.
         is_recent: Use options of Caddy 2.8, which older versions reject: keep WebSockets open

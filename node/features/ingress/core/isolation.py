@@ -20,8 +20,6 @@ from dray.cluster.node_messages import (
 )
 from dray.model import IngressScheme, ServiceKey
 
-__all__ = ["Part", "find_rejected_parts", "list_loaded_routes", "omit_rejected", "split_config"]
-
 # With so many offenders, a project's other failing parts are rejected in groups. This bounds the
 # dry runs for which other projects wait.
 OFFENDERS_PER_PROJECT_MAX: Final = 4
@@ -34,8 +32,6 @@ class Part:
     A service's routes stay together: without `/admin` and its password, `/` would serve that path.
 
     Attributes:
-        targets: The routes.
-        certificate: The certificate.
         services: The service of the routes, or those that the certificate is for.
     """
 

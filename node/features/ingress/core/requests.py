@@ -17,14 +17,6 @@ from dray.cluster.node_messages import IngressTarget
 from dray.model import DURATIONS_S, RouteRequests, ServiceKey
 from dray.names import TaskId
 
-__all__ = [
-    "COUNTER_ENTRIES_MAX",
-    "SAMPLE_EVERY_NTH",
-    "SAMPLING_THRESHOLD_PER_S",
-    "RequestCounter",
-    "route_log_tag",
-]
-
 SAMPLING_THRESHOLD_PER_S: Final = 500
 SAMPLE_EVERY_NTH: Final = 20
 COUNTER_ENTRIES_MAX: Final = 10_000  # (route, task) pairs; the least recently used are evicted

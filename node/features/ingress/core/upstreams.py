@@ -73,7 +73,6 @@ class Upstream:
 
     Attributes:
         dns_name: Resolves to the containers.
-        port: Their port.
         vip: Used while the name does not resolve; empty: none.
         wait_s: How long a request waits for a container that accepts a connection.
         sticky_cookie: Name of the cookie that keeps a client with one container; empty: none.
@@ -167,7 +166,6 @@ def build_server_options(config: IngressConfig, *, has_tls: bool, is_recent: boo
     """Return a server's options for trusted proxies, the PROXY protocol and kept headers.
 
     Args:
-        config: The ingress configuration from the leader.
         has_tls: The server is that of port 443.
         is_recent: Caddy is 2.8 or later.
     """

@@ -12,8 +12,6 @@ import sys
 import threading
 from typing import Final
 
-__all__ = ["main"]
-
 _CHUNK_BYTES: Final = 65_536
 
 

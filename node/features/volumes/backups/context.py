@@ -28,14 +28,10 @@ class JobContext:
 
     Attributes:
         agent: Knows the node's tasks.
-        runtime: The engine.
         volumes: Locates, locks and replaces volumes.
         scratch: Provides temporary directories.
-        clock: The clock.
-        repository: The job's repository.
         node_name: The name that snapshots record as their host.
         local_path: The repository's directory, if it is one of this node; else empty.
-        send: Sends a report to the leader.
         progress: How far the job is.
     """
 

@@ -36,8 +36,6 @@ from dray.node.runtime.core.exits import OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.interface import Container, ContainerState, LogQuery, Refused, Runtime
 from dray.units import format_duration
 
-__all__ = ["check_restored_data", "remove_leftover_containers"]
-
 POLL_INTERVAL_S: Final = 0.2
 # Checks start much earlier than the service's own, and may pass before the program reads its data.
 STAY_HEALTHY_S: Final = 2.0
@@ -58,9 +56,6 @@ async def check_restored_data(
     The copy writes to the directories. It is removed before this returns, also if cancelled.
 
     Args:
-        agent: The node's agent.
-        runtime: Its engine.
-        clock: Measures the wait.
         task_id: A task that is assigned to this node; it need not be running.
         directories: Restored directories, by Docker volume name or by bind mount source.
 

@@ -87,8 +87,6 @@ class BackupJobs:
         """Run a job, and report its progress every second, which also shows that it is alive.
 
         Args:
-            job: The job.
-            send: Sends a report to the leader.
             archive: The file that the leader sends, for a job that stores one.
             tunnel_command: Reaches a repository on another node; empty: it is not on one.
 

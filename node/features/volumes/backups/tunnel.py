@@ -25,8 +25,6 @@ from dray.node.runtime.core.exits import format_output_tail
 from dray.utils.priority import wrap_as_helper
 from dray.utils.processes import Worker
 
-__all__ = ["TunnelEntrance", "serve_repository"]
-
 _ERROR_BYTES_MAX: Final = 300
 
 

@@ -30,8 +30,6 @@ from dray.node.gossip.core.facts.packing import decode_service_facts, parse_serv
 from dray.node.gossip.core.facts.store import FactStoreView
 from dray.node.gossip.core.wire.rumours import is_daemon_down
 
-__all__ = ["RETAINED_FACT_TTL_S", "RestartFactRetainer"]
-
 RETAINED_FACT_TTL_S: Final = 10.0  # facts take 6 s at worst to spread under heavy packet loss
 
 
@@ -112,12 +110,10 @@ class _ViewWithRetainedFacts:
     """A `FactView` of the store's facts and of those that are carried over.
 
     Attributes:
-        _store_view: The store's view.
         _retained_facts: The facts that are carried over.
         _retained_services: What they say of services.
         _expiry_count: How often some expired. The store does not count that as a change, so this is
             added to its sequence.
-        _last_expiry_sequence: The sequence of the last expiry.
         _last_retention_sequence: The last sequence at which facts were carried over or replaced.
     """
 

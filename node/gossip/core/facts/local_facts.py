@@ -15,8 +15,6 @@ from dray.node.gossip.core.facts.store import FactStore, MergeResult, fact_size_
 from dray.node.gossip.core.interface import FactRefused, PublishFact
 from dray.node.gossip.core.wire.messages import FACT_NAME_BYTES_MAX
 
-__all__ = ["LocalFactPublisher"]
-
 FACT_VERSION_MAX: Final = 2**63 - 1
 
 

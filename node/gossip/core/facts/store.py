@@ -54,20 +54,6 @@ from dray.node.gossip.core.wire.messages import DIGEST_BUCKET_COUNT, FACT_NAME_B
 from dray.node.gossip.core.wire.rumours import is_daemon_down, is_present, rumour_precedence
 from dray.utils.sharded_map import ShardedMap, ShardedMapView
 
-__all__ = [
-    "HISTORY_CHANGES_MAX",
-    "NO_FACTS",
-    "TOMBSTONES_PER_NODE_MAX",
-    "FactStore",
-    "FactStoreView",
-    "MergeResult",
-    "NodeFacts",
-    "digest_bucket_of",
-    "fact_hash",
-    "fact_name_hash",
-    "fact_size_bytes",
-]
-
 HISTORY_CHANGES_MAX: Final = 256  # different sets of services that `changed_since` reaches back
 TOMBSTONES_PER_NODE_MAX: Final = 512  # of one node; the oldest go first
 # A receiver takes twice what a node may publish: an addition can arrive before the deletion that

@@ -13,8 +13,6 @@ from typing import Final, Protocol
 from dray.model import Member
 from dray.names import NodeId
 
-__all__ = ["ECHO_INTERVAL_S", "EchoMonitor", "EchoTransport"]
-
 ECHO_INTERVAL_S: Final = 0.1
 # Silence counts after so many replies in a row. A link that loses a quarter of its packets seldom
 # gets there, and adds less than one probe to a hundred.

@@ -24,8 +24,6 @@ from dray.node.gossip.core.wire.rumours import (
     rumour_precedence,
 )
 
-__all__ = ["KNOWN_MEMBERS_MAX", "MemberChange", "MemberList", "sample_node_ids"]
-
 KNOWN_MEMBERS_MAX: Final = MEMBERS_MAX + MEMBERS_MAX // 4  # present ones, and those remembered
 RING_RECIPIENTS: Final = 2  # ring successors that get each update: one of two datagrams may be lost
 

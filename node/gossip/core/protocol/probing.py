@@ -29,16 +29,6 @@ from dray.node.gossip.core.protocol.suspicion import SuspicionTracker
 from dray.node.gossip.core.wire.messages import Ack, Nack, Ping, PingRequest, WrongTarget
 from dray.node.gossip.core.wire.rumours import rumour_from_member
 
-__all__ = [
-    "NACK_TIMER",
-    "PROBE_PERIOD_TIMER",
-    "PROBE_TIMEOUT_TIMER",
-    "PROBE_VERDICT_TIMER",
-    "Prober",
-    "next_probe_round",
-    "probe_ring_offsets",
-]
-
 PROBE_PERIOD_TIMER: Final = "probe"
 PROBE_TIMEOUT_TIMER: Final = "ask"
 PROBE_VERDICT_TIMER: Final = "verdict"
@@ -365,7 +355,6 @@ def probe_ring_offsets(turn: int, others: int, wanted: int) -> list[int]:
     their second ones, and so on: a member is probed as often as any other.
 
     Args:
-        turn: The number of the turn.
         others: How many are present beside this node, at least 0.
         wanted: How many to probe, at least 1; at most all others are.
     """

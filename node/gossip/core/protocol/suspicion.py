@@ -40,14 +40,6 @@ from dray.node.gossip.core.wire.rumours import (
     rumour_precedence,
 )
 
-__all__ = [
-    "EVIDENCE_TIMER",
-    "SUSPICION_TIMER",
-    "VERIFY_TIMER",
-    "SuspicionTracker",
-    "suspicion_timeout_s",
-]
-
 EVIDENCE_TIMER: Final = "evidence"
 SUSPICION_TIMER: Final = "suspicion"
 VERIFY_TIMER: Final = "verify"
@@ -158,8 +150,6 @@ class SuspicionTracker:
         """Apply a rumour if it is news.
 
         Args:
-            rumour: What is said.
-            now_s: Now.
             is_direct: The member said so itself.
             is_own: This node concluded it.
         """

@@ -16,16 +16,6 @@ from typing import Final
 from dray.errors import InvalidRequest
 from dray.names import ID_BYTES, id_bytes, id_text
 
-__all__ = [
-    "CODEC_CACHE_SIZE",
-    "BinaryReader",
-    "BinaryWriter",
-    "MalformedData",
-    "WireError",
-    "pack_ip_address",
-    "unpack_ip_address",
-]
-
 CODEC_CACHE_SIZE: Final = 4_096  # ids and addresses: four times the members gossip is built for
 UVARINT_BYTES_MAX: Final = 10  # 64 bits, 7 in a byte
 

@@ -69,16 +69,6 @@ from dray.node.gossip.core.wire.rumours import (
     Rumour,
 )
 
-__all__ = [
-    "FORMAT_BYTE",
-    "HEADER_BYTES",
-    "decode_datagram",
-    "decode_stream_message",
-    "encode_datagram",
-    "encode_fact_fragment",
-    "encode_rumour",
-]
-
 FORMAT_BYTE: Final = 0xD1
 HEADER_BYTES: Final = 1 + 8 + 16 + 8
 NAME_BYTES_MAX: Final = 63  # a DNS label

@@ -41,14 +41,6 @@ from dray.node.gossip.core.wire.binary import MalformedData
 from dray.node.gossip.core.wire.datagrams import FORMAT_BYTE, HEADER_BYTES
 from dray.node.gossip.core.wire.messages import cluster_tag
 
-__all__ = [
-    "ENCRYPTION_OVERHEAD_BYTES",
-    "KEYRING_KEYS_MAX",
-    "SALT_BYTES",
-    "DecryptedMessage",
-    "GossipCipher",
-]
-
 KEYRING_KEYS_MAX: Final = 8  # of one keyring: two during a rotation, and room for a stuck one
 KEY_BYTES: Final = 32
 KEY_ID_MAX: Final = 255

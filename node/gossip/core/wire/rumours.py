@@ -17,18 +17,6 @@ from dray.model import Member, MemberState, ReachKind
 from dray.names import NodeId
 from dray.node.gossip.core.interface import GossipAddress
 
-__all__ = [
-    "BOOT_NUMBER_MAX",
-    "GOSSIPED_STATES",
-    "INCARNATION_MAX",
-    "Rumour",
-    "apply_rumour",
-    "get_announced_fields",
-    "is_present",
-    "rumour_from_member",
-    "rumour_precedence",
-]
-
 BOOT_NUMBER_MAX: Final = 2**63 - 1
 INCARNATION_MAX: Final = 2**32 - 1
 
@@ -48,7 +36,6 @@ class Rumour:
     """A claim about a member's state.
 
     Attributes:
-        node_id: The member.
         life: Life that it is about, 1 to `BOOT_NUMBER_MAX`.
         incarnation: Incarnation that it is about, 0 to `INCARNATION_MAX`.
         state: One of `GOSSIPED_STATES`.

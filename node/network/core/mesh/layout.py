@@ -16,19 +16,6 @@ from typing import Final
 from dray.cluster.mesh import is_mesh_address
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 
-__all__ = [
-    "MESH_MTU",
-    "RELAYED_RANGE",
-    "derive_relay_prefix",
-    "derive_relayed_address",
-    "is_mesh_pair",
-    "is_relayed_address",
-    "limit_mtu",
-    "list_allowed_networks",
-    "list_peer_hosts",
-    "list_usable_relays",
-]
-
 RELAYED_RANGE: Final = ipaddress.IPv4Network("244.0.0.0/6")
 # Of containers' packets. With VXLAN and WireGuard twice it fits PPPoE, DS-Lite and Google Cloud.
 MESH_MTU: Final = 1_280

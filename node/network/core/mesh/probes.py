@@ -16,8 +16,6 @@ from typing import Final
 
 from dray.addresses import HostPort
 
-__all__ = ["ENDPOINTS_MAX", "PROBE_MAGIC", "Probe", "decode_probe", "encode_probe"]
-
 PROBE_MAGIC: Final = b"dray"  # WireGuard's messages begin with 1 to 4 and three zeros
 ENDPOINTS_MAX: Final = 6
 _HEADER: Final = struct.Struct(">4s?4sd")  # magic, is_reply, sender, sent_s

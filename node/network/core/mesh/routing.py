@@ -25,18 +25,6 @@ from dray.node.network.core.mesh.probes import PROBE_MAGIC
 from dray.node.network.core.observed import Link, Route
 from dray.node.network.core.steps import ENCAPSULATION_BYTES
 
-__all__ = [
-    "MESH_ROUTING_TABLE",
-    "MESH_RULES",
-    "PROBE_TABLE_NAME",
-    "plan_mesh_addresses",
-    "plan_mesh_routes",
-    "render_mesh_accepts",
-    "render_mesh_chains",
-    "render_probe_table",
-    "render_relay_pause",
-]
-
 MESH_ROUTING_TABLE: Final = 7_778
 PROBE_TABLE_NAME: Final = "dray_probes"
 # By priority. systemd-networkd deletes rules of other protocols.

@@ -271,7 +271,6 @@ class PeerPaths:
         Args:
             known: The endpoints that follow from the configuration, the likeliest first.
             current: WireGuard's endpoint; None: it has none.
-            now_s: The time.
             interval_s: See `choose_probe_interval_s`.
         """
         roamed = (current,) if current and not is_relayed_address(current.host) else ()

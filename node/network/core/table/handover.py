@@ -53,8 +53,6 @@ class TableHandover:
         """Return the state after a newer view.
 
         Args:
-            view: What gossip knows.
-            own: This node.
             peers: The other nodes; without any, this node's services are all there are.
             now_s: Monotonic clock.
         """

@@ -26,8 +26,6 @@ from dray.node.network.core.table.state import (
     network_set_name,
 )
 
-__all__ = ["TABLE6", "list_mirrored_sets", "render_member_changes", "render_table6"]
-
 TABLE6: Final = f"ip6 {NFT_TABLE_NAME}"
 _DEVICES: Final = f'{{ "{BRIDGE_NAME}", "{TUNNEL_NAME}" }}'
 

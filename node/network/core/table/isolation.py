@@ -13,13 +13,6 @@ from dataclasses import dataclass
 from dray.model import NetworkSpec, ProjectParts, TaskTemplate
 from dray.node.network.core.table.state import NftEntries, NftEntry, NftTableState, network_set_name
 
-__all__ = [
-    "TaskFirewallInfo",
-    "build_isolation_entries",
-    "build_task_firewall_info",
-    "derive_mac_address",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class TaskFirewallInfo:

@@ -42,19 +42,6 @@ from dray.node.network.core.table.ruleset import (
 )
 from dray.node.network.core.table.state import NftEntries, NftEntry, network_set_name
 
-__all__ = [
-    "NFT_PROTOCOL_NAMES",
-    "NodePort",
-    "ServiceEntries",
-    "addresses_to_keep_in_conntrack",
-    "arrange_backends",
-    "build_host_port_entries",
-    "build_network_membership_entries",
-    "build_service_entries",
-    "ingress_mode_ports",
-    "service_match_entries",
-]
-
 # SCTP is not balanced.
 NFT_PROTOCOL_NAMES: Final = {
     PortProtocol.TCP: "tcp",
@@ -69,8 +56,6 @@ class NodePort:
     Attributes:
         protocol: "tcp" or "udp".
         host_ip: Address of the node; empty: all.
-        published_port: Port on the node.
-        target_port: Port in the containers.
     """
 
     protocol: str
@@ -85,7 +70,6 @@ class ServiceEntries:
 
     Attributes:
         backend_order: IPv4 addresses of its usable endpoints by place, for the next call.
-        entries: Its entries.
     """
 
     backend_order: tuple[str, ...]
@@ -104,12 +88,10 @@ def build_service_entries(
     Without a usable endpoint there are no entries, and connections are refused.
 
     Args:
-        facts: The service as a whole.
         views: All its known endpoints.
         ports: Those of `ingress_mode_ports` that this node has claimed. They lead only to
             containers with an address of the cluster: in the network mode "host" a container
             listens itself.
-        layout: The cluster's range.
         places: Addresses by place, as the call before returned them.
     """
     used = prefer_own_zone(select_endpoints(views)).used

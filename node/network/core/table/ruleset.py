@@ -31,27 +31,6 @@ from typing import Final
 from dray.cluster.ports import TUNNEL_PORT
 from dray.node.network.core.ipam import PROXY_TARGET_RANGE, gateway_address_of
 
-__all__ = [
-    "AFFINITY_BUCKETS",
-    "BACKENDS_MAX",
-    "BASE_CHAINS",
-    "BRIDGE_NAME",
-    "CONNECTION_SEEN_SET",
-    "DNAT_MAP_FAMILIES",
-    "NFT_TABLE_NAME",
-    "STATIC_ADDRESSES_SET",
-    "TUNNEL_NAME",
-    "AddressLayout",
-    "backend_map_commands",
-    "backend_map_name",
-    "base_table_commands",
-    "conntrack_timeout_commands",
-    "network_group_chain_commands",
-    "network_set_commands",
-    "picker_chain_commands",
-    "picker_chain_name",
-]
-
 NFT_TABLE_NAME: Final = "dray"
 BRIDGE_NAME: Final = "dray0"
 TUNNEL_NAME: Final = "dray-vx"
@@ -330,7 +309,6 @@ def conntrack_timeout_commands(layout: AddressLayout, timeouts_s: Mapping[str, i
     one request of 30,000 hung while a service was replaced. After a second there is none to find.
 
     Args:
-        layout: The addresses.
         timeouts_s: The host's own timeouts, seconds by state, as nft names it.
     """
     policy = ", ".join(

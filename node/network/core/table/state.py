@@ -230,7 +230,6 @@ class NftTableState:
 
         Args:
             names: Sets and maps that get elements.
-            values: The elements' values.
         """
         targets = {
             value.removeprefix("goto ")

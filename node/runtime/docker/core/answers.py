@@ -22,22 +22,6 @@ from dray.node.runtime.interface import (
     Volume,
 )
 
-__all__ = [
-    "EVENT_ACTIONS",
-    "EngineJson",
-    "container_from_inspect",
-    "event_from_json",
-    "extract_stream_error",
-    "find_dropped_settings",
-    "health_from_list_entry",
-    "healthcheck_from_image",
-    "parse_engine_info",
-    "parse_rfc3339_ns",
-    "usage_from_stats",
-    "uses_containerd_store",
-    "volume_from_json",
-]
-
 EngineJson: TypeAlias = Mapping[str, Any]
 """A JSON object as the engine sent it."""
 

@@ -39,22 +39,6 @@ from dray.node.runtime.interface import (
     is_plain_anonymous_volume,
 )
 
-__all__ = [
-    "API_VERSION_MIN",
-    "LABEL_CLUSTER_ID",
-    "LABEL_TASK_ID",
-    "LABEL_TASK_VOLUMES",
-    "ApiVersion",
-    "CreateBody",
-    "Json",
-    "JsonObject",
-    "build_create_body",
-    "build_identity_labels",
-    "identity_from_labels",
-    "list_required_volumes",
-    "needs_image_entrypoint",
-]
-
 ApiVersion: TypeAlias = tuple[int, int]
 
 API_VERSION_MIN: Final[ApiVersion] = (1, 41)  # Docker 20.10; what every mapping may rely on
@@ -109,7 +93,6 @@ def build_create_body(
     """Return the body of the create call, or why this engine does not support the request.
 
     Args:
-        request: The container.
         api: Version of the Engine API, >= `API_VERSION_MIN`.
         image_entrypoint: The image's own; needed only if `needs_image_entrypoint(request.spec)`.
         cpus: CPUs of the host; 0: not known.

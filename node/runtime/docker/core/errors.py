@@ -12,8 +12,6 @@ from typing import Final
 
 from dray.node.runtime.interface import RefusalKind, Refused
 
-__all__ = ["MESSAGE_LENGTH_MAX", "classify_engine_error", "classify_pull_error", "to_single_line"]
-
 MESSAGE_LENGTH_MAX: Final = 500
 _HTTP_BAD_REQUEST: Final = 400
 _HTTP_DENIED_STATUSES: Final = (401, 403)
@@ -120,7 +118,6 @@ def classify_engine_error(status: int, message: str, *, container_id: str = "") 
 
     Args:
         status: HTTP status, >= 400.
-        message: The engine's message.
         container_id: The container of the call, to tell its absence from that of another one that
             it refers to.
     """

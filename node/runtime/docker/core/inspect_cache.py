@@ -10,8 +10,6 @@ from typing import Final
 
 from dray.node.runtime.interface import Container, ContainerState, RuntimeEvent, RuntimeEventKind
 
-__all__ = ["CACHED_CONTAINERS_MAX", "InspectCache"]
-
 CACHED_CONTAINERS_MAX: Final = 1_024  # containers, twice as many as a node has addresses for
 _EVENT_HISTORY_MAX: Final = 4_096  # more than come during one request
 
@@ -35,7 +33,6 @@ class InspectCache:
         Args:
             asked: The number that `current_sequence` returned.
             at_s: When the request was sent, monotonic.
-            container: The result.
         """
         oldest = self._events[0][0] if self._events else self._sequence
         if asked < self._valid_from_sequence or asked < oldest - 1:

@@ -9,8 +9,6 @@ from typing import Final
 from dray.model import Logging, string_map
 from dray.node.runtime.docker.core.answers import EngineJson
 
-__all__ = ["JSON_DRIVER", "add_default_rotation", "find_rotated_files", "may_be_unlimited"]
-
 JSON_DRIVER: Final = "json-file"  # the only one of Docker's drivers whose files have no limit
 _SERVICE_LIMITS: Final = {"max-size": "10m", "max-file": "5"}
 # A reader that falls more than a file behind loses lines, and `dray run` may print a database dump.

@@ -16,8 +16,6 @@ from dray import model
 from dray.scheduler.access.core.policy import values
 from dray.scheduler.access.core.policy.values import Forbidden
 
-__all__ = ["RULES_BY_CLASS", "Need", "find_hook_needs", "find_needs"]
-
 
 @dataclass(frozen=True, slots=True)
 class Need:
@@ -315,8 +313,6 @@ def find_needs(part: object, project: str, path: str = "") -> Iterator[Need]:
     """Yield what a project, or one of its services or top-level entries, needs to be allowed.
 
     Args:
-        part: The model object.
-        project: The project's name.
         path: The Compose path of a service or entry, such as "services.web"; empty for a project.
     """
     kind: type = type(part)

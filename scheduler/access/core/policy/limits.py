@@ -138,7 +138,6 @@ def decide_confinement(
     image that the tenant was refused, and a tenant can scale a service that an admin deployed.
 
     Args:
-        spec: The new revision.
         base: The revision that it follows or restores; None: the service is new.
         tenant: Its author; None: a user of another role.
         project_tenants: See `list_tenants`. Their default limits apply to any author's revision.

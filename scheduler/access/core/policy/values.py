@@ -32,21 +32,6 @@ from dray.model import (
     VolumeSpec,
 )
 
-__all__ = [
-    "Forbidden",
-    "judge_affinities",
-    "judge_capabilities",
-    "judge_labels",
-    "judge_mounts",
-    "judge_network_mode",
-    "judge_port",
-    "judge_route",
-    "judge_security_options",
-    "judge_subpath",
-    "judge_volume_name",
-    "judge_volume_options",
-]
-
 # Docker's default set, which files add back after `cap_drop: [ALL]`. NET_RAW is left out: all
 # containers of a node share a bridge, where raw frames can forge ARP and MAC addresses.
 _DEFAULT_CAPABILITIES: Final = frozenset(

@@ -43,7 +43,6 @@ class Claim:
     """A project's use of a name.
 
     Attributes:
-        project: The project.
         kind: What the name is of.
         name: The full name. In a volume's, `*` is a placeholder; in a host's, one label.
         key: The entry's key, or the route's service; empty: a volume's data on a node.

@@ -28,8 +28,6 @@ from dray.scheduler.commands.core.ownership.routes import (
 from dray.scheduler.store.core.records import BorrowedName
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["NameOwnership"]
-
 _ROUTE_COST: Final = 25  # comparing two routes takes as long as this many pairs of names
 
 

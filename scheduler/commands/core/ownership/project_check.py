@@ -49,8 +49,6 @@ def check_ownership(
     """Refuse a change that uses what another project owns.
 
     Args:
-        snapshot: The stored state.
-        user: The caller.
         record: The project afterwards.
         services: All of its services afterwards.
         whole: The requested project, if this is a whole apply.

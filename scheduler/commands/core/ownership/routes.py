@@ -15,8 +15,6 @@ from dray.errors import AlreadyExists, PermissionDenied
 from dray.model import IngressScheme
 from dray.scheduler.commands.core.ownership.claims import Claim, WriterRights
 
-__all__ = ["check_new_route", "check_not_shadowed", "identify_route"]
-
 
 class _RouteIdentity(NamedTuple):
     host: str
@@ -46,10 +44,8 @@ def check_new_route(
     """Refuse a route that takes requests from one that is not shared with its project.
 
     Args:
-        claim: A route.
         stored: The project's current routes on its host name.
         others: Other projects' routes on it.
-        rights: Of the user.
         is_owner: The project owns the name.
 
     Raises:

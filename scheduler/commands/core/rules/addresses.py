@@ -25,8 +25,6 @@ from dray.model import (
 from dray.scheduler.planning.reconcile.task_limits import needed_static_addresses, static_addresses
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["allocate_vip", "check_static_addresses", "has_vip", "static_address_claims"]
-
 _MODES_WITH_VIP: Final = frozenset({ServiceModeKind.REPLICATED, ServiceModeKind.GLOBAL})
 
 
@@ -107,8 +105,6 @@ def static_address_claims(
     one that gave it away cannot be rolled back.
 
     Args:
-        snapshot: The store as it is.
-        project: The project.
         changed: Its services that change, as they are to be; None: it is removed.
         in_use: Returns the revisions of a service that its tasks run.
 

@@ -14,13 +14,6 @@ from dray.scheduler.planning.scaling.replicas import SCALE_DOWN_WINDOW_S
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = [
-    "check_autoscale_bounds",
-    "manual_scale_warnings",
-    "services_with_current_replicas",
-    "with_current_replicas",
-]
-
 
 def with_current_replicas(service: ServiceSpec, before: ServiceSpec | None) -> ServiceSpec:
     """Return a service as it is to be stored, with the replicas that it has.

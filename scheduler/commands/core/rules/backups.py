@@ -17,8 +17,6 @@ from dray.errors import InvalidRequest
 from dray.model import ONLY_BY_HAND, BackupPolicy, ProjectSpec, ServiceSpec
 from dray.scheduler.planning.jobs.schedule import Schedule
 
-__all__ = ["check_backups", "with_merged_backups"]
-
 
 def check_backups(spec: ProjectSpec) -> None:
     """Refuse a policy that is invalid whatever services the project has.
@@ -43,7 +41,6 @@ def with_merged_backups(
     Args:
         merged: The record's spec after the apply.
         stored: The policies before it.
-        request: What is applied.
         kept_services: The services that stay although the request does not have them.
         is_partial: The request removes no policy by omission.
         is_revert: A conflict with a service does not refuse it: a rollback is more urgent.

@@ -39,7 +39,6 @@ def check_project(spec: ProjectSpec, beside: Collection[str] | None = None) -> N
     """Refuse a project that contradicts itself, or asks for something that dray does not do.
 
     Args:
-        spec: The project.
         beside: Services that exist beside those of `spec`, and may be referred to. None: unknown,
             so any may be.
 
@@ -130,11 +129,6 @@ def check_replica_capacity(
 
     CPU and other resources are not checked, because a larger node may join later. A cluster without
     nodes accepts any count, since its nodes are still to join.
-
-    Args:
-        snapshot: The stored state.
-        project: The project of the services.
-        services: The requested services.
 
     Raises:
         InvalidRequest: The message says how many replicas the cluster can hold.

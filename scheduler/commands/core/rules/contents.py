@@ -21,16 +21,6 @@ from dray.scheduler.store.core.keys import content_key
 from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Put
 
-__all__ = [
-    "AUTH_BYTES_MAX",
-    "CONTENTS_MAX",
-    "ContentsChange",
-    "StoredContents",
-    "plan_contents",
-    "with_relabeled_entries",
-    "without_services_and_contents",
-]
-
 AUTH_BYTES_MAX: Final = 65_536
 CONTENTS_MAX: Final = 1_000  # configs, secrets and credentials of one project
 _SALT_BYTES: Final = 16
@@ -67,10 +57,8 @@ def with_relabeled_entries(
     """Add stored configs and secrets to a partial project, with their contents and new labels.
 
     Args:
-        spec: The partial project.
         relabeled: The configs and secrets whose labels are set.
         stored: The project as its record keeps it.
-        known: Its contents.
 
     Raises:
         NotFound: The project does not define one of them.
@@ -116,9 +104,6 @@ def plan_contents(
     Args:
         spec: The project as asked for, with its contents.
         credentials: By registry; an empty one is forgotten, one that is not named stays.
-        known: What is stored.
-        now_unix_s: Time of what is new.
-        random_bytes: Draws salts.
         seal: Turns a record into the form that is stored.
 
     Raises:

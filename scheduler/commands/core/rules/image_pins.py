@@ -9,8 +9,6 @@ from dray.errors import InvalidRequest
 from dray.images import is_digest
 from dray.model import ProjectSpec, ServiceRecord, ServiceSpec
 
-__all__ = ["with_image_pins"]
-
 
 def with_image_pins(spec: ProjectSpec, before: Mapping[str, ServiceRecord]) -> ProjectSpec:
     """Return a project whose services have the pins that they are stored with.

@@ -52,8 +52,6 @@ def assign_published_ports(
     A service keeps the ports that were assigned to it before.
 
     Args:
-        snapshot: The stored state.
-        project: The project of the services.
         services: All of the project's requested services.
 
     Raises:

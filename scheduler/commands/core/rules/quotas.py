@@ -49,7 +49,6 @@ class _QuotaResource:
     """A resource that a quota limits.
 
     Attributes:
-        quota_field: Its field of `Quota`.
         cli_flag: Its flag of `dray user set`.
         name: Its display name.
         format_amount: Formats an amount as that flag accepts it.

@@ -15,8 +15,6 @@ from dray.errors import InvalidRequest
 from dray.model import ProjectSpec, ServiceRecord, ServiceSpec, VolumeSpec
 from dray.scheduler.store.core.records import ProjectRecord
 
-__all__ = ["check_replication_conflicts", "check_replication_values", "with_current_replication"]
-
 
 def check_replication_values(spec: ProjectSpec) -> None:
     """Refuse a volume or service that is invalid whatever else the project has.
@@ -40,7 +38,6 @@ def check_replication_conflicts(
 
     Args:
         record: The project before the apply; None: it is new.
-        before: Its services.
         volumes: Its volumes after the apply.
         requested: The services that the apply carries.
         kept: The services that it leaves alone.

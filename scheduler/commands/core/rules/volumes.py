@@ -42,10 +42,6 @@ _CREATION_FIELDS: Final = ("driver", "driver_opts", "labels")
 def resolve_volume_names(snapshot: Snapshot, spec: ProjectSpec) -> ProjectSpec:
     """Return a project whose volumes have the names that they go by in Docker.
 
-    Args:
-        snapshot: The store as it is.
-        spec: The project as asked for.
-
     Raises:
         FailedPrecondition: A volume with data cannot become what is asked for, or replicas would
             get another one.

@@ -19,8 +19,6 @@ from dray.scheduler.planning.reconcile.data.users import list_data_mounts
 from dray.scheduler.state.core.lookup import services_of
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["check_database_servers", "check_orphan_takeover"]
-
 
 def check_database_servers(before: Snapshot, after: Snapshot, project: str) -> None:
     """Refuse a change of a project that adds a second database server to a volume.

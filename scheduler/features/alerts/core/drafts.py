@@ -27,8 +27,6 @@ from dray.views import (
     Silence,
 )
 
-__all__ = ["check_url", "find_target", "remove_target", "set_silence", "set_target"]
-
 TARGETS_MAX: Final = 100
 TARGETS_PER_PROBLEM_MAX: Final = 10  # of the cluster, and as many of each project
 PROJECTS_MAX: Final = 100

@@ -12,8 +12,6 @@ from dray.scheduler.state.core.ingress.status import format_time
 from dray.units import format_duration
 from dray.views import Problem
 
-__all__ = ["TEST_MESSAGE", "Message", "build_message", "omit_output", "sort_problems"]
-
 PROBLEMS_IN_TEXT_MAX: Final = 10
 LOG_LINE_CHARS_MAX: Final = 200
 _SUBJECTS_SHOWN_MAX: Final = 20

@@ -9,8 +9,6 @@ from dray.scheduler.store.core.alert_records import ProblemLog, TrackedProblem
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import AlertTarget, Problem, Silence
 
-__all__ = ["address_endings", "is_silenced", "list_news", "list_silences", "mark_sent"]
-
 
 def list_silences(snapshot: Snapshot, now_unix_s: float) -> list[Silence]:
     """Return the silences in force, the earliest expiry first."""

@@ -38,8 +38,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Operation, Put
 from dray.views import RemoveNodeResponse, RotateGossipKeyResponse, UpdateNodeResponse
 
-__all__ = ["NodeChange", "is_label_key", "remove_node", "rotate_gossip_key", "update_node"]
-
 LABELS_MAX: Final = 256  # labels, and taints, of a node
 LABEL_LENGTH_MAX: Final = 256  # characters of a label's key or value
 GOSSIP_KEYS_MAX: Final = 8  # keys of gossip that nodes accept
@@ -137,10 +135,8 @@ def remove_node(
     removal is recorded, so that a singleton's next task waits until the last one cannot be running.
 
     Args:
-        snapshot: The stored state.
         name: The node's name or id.
         condition: Its condition according to the leader; UNKNOWN without a leader.
-        call: The write's context.
         force: Proceed even if it is not down, or still has tasks.
         random_bytes: Generates the new key; None: the key stays. Only a cluster with a CA rotates
             it, since elsewhere a removed node could simply fetch the new one.

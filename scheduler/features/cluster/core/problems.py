@@ -13,8 +13,6 @@ from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.state.core.warnings import describe_condition
 from dray.views import EtcdStatus, Node, Problem
 
-__all__ = ["describe_skipped", "list_cluster_symptoms", "list_node_symptoms"]
-
 DOWN_GRACE_S: Final = 30.0
 ZONE_GRACE_S: Final = 5.0  # its nodes go down one after another, having been silent for 30 s
 DISCONNECTED_GRACE_S: Final = 120.0  # its containers run, or it reboots

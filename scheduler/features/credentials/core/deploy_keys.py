@@ -17,8 +17,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
 from dray.views import CreateDeployKeyResponse, DeployKey, RemoveDeployKeyResponse
 
-__all__ = ["KEYS_MAX", "add_key", "delete_keys_of_user", "record_use", "remove_key"]
-
 KEYS_MAX: Final = 200  # each is a CA that the schedulers name in every handshake
 _KEYS_PER_USER_MAX: Final = 20  # they are deleted in the transaction that removes the user
 _DESCRIPTION_CHARS_MAX: Final = 100

@@ -18,16 +18,12 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 from dray.views import JoinToken, TokenKind
 
-__all__ = ["NodeClaim", "admit_node", "record_node_key"]
-
 
 @dataclass(frozen=True, slots=True)
 class NodeClaim:
     """The identity that a host asks for, and the keys that it has proven to have.
 
     Attributes:
-        node_id: The node's id.
-        name: The node's name.
         key_sha256: The key of the new certificate.
         previous_key_sha256: An earlier key; empty: none.
         is_certified: A trusted CA has certified the earlier key for this id.

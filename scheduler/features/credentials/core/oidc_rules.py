@@ -16,8 +16,6 @@ from typing import Final, assert_never
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.views import OidcProvider, OidcRule
 
-__all__ = ["CiJob", "check_job", "check_validity_period", "complete_rule", "read_job"]
-
 _DEFAULT_ISSUERS: Final = {
     OidcProvider.GITHUB: "https://token.actions.githubusercontent.com",
     OidcProvider.GITLAB: "https://gitlab.com",

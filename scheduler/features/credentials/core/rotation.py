@@ -48,10 +48,8 @@ def add_signing_ca(
     """Add a new signing CA; the older ones stay trusted.
 
     Args:
-        snapshot: The stored state.
         new: The CA for nodes and users.
         of_store: The CA for etcd, used if etcd is managed and all managers are ready for it.
-        call: The write's context.
 
     Raises:
         FailedPrecondition: There are too many CAs.
@@ -85,10 +83,6 @@ def retire_old_cas(
     """Trust only the signing CA, and delete the tokens that were created before it.
 
     Args:
-        snapshot: The stored state.
-        observed: The leader's view of nodes.
-        call: The write's context.
-        caller: Name of the calling user.
         away: Addresses of etcd servers that do not respond.
         cross_signatures: Of all CAs, newest first; those that deploy keys need are kept.
         force: Proceed even if nodes or managers still depend on an older CA.
@@ -189,8 +183,6 @@ def retire_old_keys(snapshot: Snapshot, sealer: Sealer, managers: Iterable[str] 
     """Remove all keys except the active one.
 
     Args:
-        snapshot: The stored state.
-        sealer: This scheduler's keys.
         managers: IP addresses of the managers, as far as known. One that is down may have only the
             old key.
 

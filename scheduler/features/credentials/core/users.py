@@ -37,18 +37,6 @@ from dray.views import (
     User,
 )
 
-__all__ = [
-    "TOKEN_TTL_DEFAULT_S",
-    "add_token",
-    "certificate_issued_txn",
-    "check_node_name",
-    "describe_remaining_access",
-    "remove_token",
-    "remove_user",
-    "set_user",
-    "use_token",
-]
-
 TOKEN_TTL_DEFAULT_S: Final = 86_400.0
 _TOKEN_TTL_MIN_S: Final = 60.0
 _TOKEN_TTL_MAX_S: Final = 30 * 86_400.0
@@ -73,10 +61,8 @@ def add_token(
     """Add a join token; delete used-up ones, and expired ones if the limit is reached.
 
     Args:
-        snapshot: The stored state.
         record: The token, without its times and uses.
         authority: The signing CA, PEM, for the response.
-        call: The write's context.
         ttl_s: How long it is valid; None: a day.
         uses_max: How often it can be used; None: unlimited for nodes, once for a user.
 

@@ -34,7 +34,6 @@ class Attempt:
     """A finished attempt to obtain a certificate.
 
     Attributes:
-        required: The certificate.
         requested_unix_s: The record's field of that name when the attempt began.
         ended_unix_s: When it ended.
     """

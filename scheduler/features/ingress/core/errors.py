@@ -6,8 +6,6 @@ from typing import Final
 
 from dray.errors import FailedPrecondition
 
-__all__ = ["CaError", "OrderFailed"]
-
 _TOO_MANY_REQUESTS: Final = 429
 
 

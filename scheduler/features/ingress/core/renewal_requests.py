@@ -17,8 +17,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import RenewIngressCertificatesResponse
 
-__all__ = ["request_renewal"]
-
 
 def request_renewal(snapshot: Snapshot, call: WriteContext, hosts: Sequence[str]) -> Draft:
     """Mark the certificates of host names as due; they are served until they are replaced.

@@ -16,8 +16,6 @@ from dray.scheduler.store.core.records import RunVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Problem, SlotState
 
-__all__ = ["METRICS", "list_cluster_samples"]
-
 _SERVICE: Final = ("project", "service")
 _VOLUME: Final = ("project", "volume", "target")
 

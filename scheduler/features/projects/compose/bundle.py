@@ -12,8 +12,6 @@ from dray.errors import InvalidRequest
 from dray.model import ProjectSource, ProjectSpec
 from dray.views import ProjectFile
 
-__all__ = ["ROOT", "BundleFiles", "ComposeBundle", "LoadedBundle", "strip_root"]
-
 ROOT: Final = "/dray-files"  # the loader needs absolute paths; this one is never opened
 _PATH_LENGTH_MAX: Final = 1_024
 _ID_MAX: Final = 2**31 - 1  # of a user or group
@@ -29,9 +27,7 @@ class ComposeBundle:
         project_name: As `-p`; empty: what the files say.
         project_directory: As `--project-directory`; empty: that of the first Compose file.
         env_files: As `--env-file`; empty: the project directory's `.env`.
-        profiles: As `--profile`.
         variables: In place of the environment.
-        allow_ignored: As `--allow-ignored`.
         force_replace: As `--force-recreate`.
         pull: As `--pull`: "always", "missing" or empty.
         omitted: Paths that exist but are not in `files`, each with a reason such as "is a link".
@@ -62,7 +58,6 @@ class LoadedBundle:
         source: The files that it was loaded from.
         warnings: For the user.
         positions: Where its fields were written, by path: "services.web.ports".
-        pull: The bundle's `pull`.
         orphans: The deployed services that the files do not have.
     """
 

@@ -24,8 +24,6 @@ from dray.scheduler.features.projects.compose.bundle import (
 )
 from dray.scheduler.features.projects.compose.mounts import resolve_bundle_mounts
 
-__all__ = ["convert_bundle"]
-
 _POSITION_DEPTH_MAX: Final = 4  # as in services.web.deploy.replicas
 _MESSAGE_LENGTH_MAX: Final = 500
 _PROBLEMS_LISTED_MAX: Final = 20
@@ -39,7 +37,6 @@ def convert_bundle(
     """Load a bundle. Only `resolver` can reach anything outside it.
 
     Args:
-        bundle: The files.
         get_deployed: Returns the deployed project of a name, without services if it is new.
         resolver: Decrypts SOPS files; None: they are refused.
 

@@ -115,7 +115,6 @@ class ComposeDeployer(Handlers):
         """Pin and pull a project's images and apply it; the reply is an `ApplyProjectResponse`.
 
         Args:
-            loaded: The project.
             request: The caller and the options. Its `project` is set here, and so is an absent
                 `source`.
             intent: Makes it idempotent; its method is "ApplyProject".

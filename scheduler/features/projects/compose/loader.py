@@ -21,8 +21,6 @@ from dray.model import ProjectSpec
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle, LoadedBundle
 from dray.utils.processes import Worker
 
-__all__ = ["FRAME_HEADER", "LOAD_TIMEOUT_S", "BundleLoader", "WorkerFailure", "build_limit_error"]
-
 FRAME_HEADER: Final = struct.Struct("!I")  # the length of a worker's message
 LOAD_TIMEOUT_S: Final = 30.0
 WORKERS_MAX: Final = 2  # a caller gets one at a time, so that it cannot hold up the others

@@ -32,8 +32,6 @@ from dray.compose.types import CONFIG_OR_SECRET_BYTES_MAX
 from dray.model import FileMount, ProjectSpec, ServiceSpec
 from dray.scheduler.features.projects.compose.bundle import ROOT, BundleFiles
 
-__all__ = ["resolve_bundle_mounts"]
-
 
 def resolve_bundle_mounts(
     loaded: Loaded,
@@ -46,8 +44,6 @@ def resolve_bundle_mounts(
     """Return the project with copies of its mounted files, or with refusals.
 
     Args:
-        loaded: The project.
-        files: Its files.
         directory: The project directory among them.
         deployed: The project as the cluster has it; without services if it is new.
         is_recreated: All tasks are replaced anyway.

@@ -30,8 +30,6 @@ from dray.scheduler.features.projects.compose.loader import (
 )
 from dray.utils.priority import BULK_NICENESS
 
-__all__ = ["main"]
-
 MEMORY_BYTES_MAX: Final = 512 * 2**20
 PROJECT_BYTES_MAX: Final = 4_000_000  # a dry run goes to the leader in one message
 _WARNINGS_MAX: Final = 50

@@ -17,8 +17,6 @@ from dray.scheduler.state.core.warnings import CRASH_LOOP_WARNING
 from dray.scheduler.store.core.records import RunVerdict
 from dray.views import Problem, RolloutState, SlotState, Task
 
-__all__ = ["find_newest_runs", "list_service_symptoms"]
-
 CRASH_LOOP_GRACE_S: Final = 15.0  # a program may crash a few times until its database is up
 FAILURE_GRACE_S: Final = 30.0
 START_GRACE_S: Final = 600.0  # for pulls, dependencies, slow stops and reboots

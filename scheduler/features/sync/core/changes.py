@@ -23,17 +23,6 @@ from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put
 
-__all__ = [
-    "SYNCS_MAX",
-    "compare_unchanged",
-    "pause_sync",
-    "refuse_implicit_user_change",
-    "remove_sync",
-    "request_run",
-    "run_sync",
-    "set_sync",
-]
-
 SYNCS_MAX: Final = 100
 SYNCS_PER_USER_MAX: Final = 20  # except for admins
 

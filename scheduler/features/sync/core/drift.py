@@ -13,8 +13,6 @@ from dray.scheduler.store.core.records import ProjectRecord, SyncedService, Sync
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 
-__all__ = ["find_drift", "find_rollbacks", "record_rollback", "record_service"]
-
 _ROLLED_BACK_COMMITS_MAX: Final = 100
 # A fingerprint is the digest of a service, then that of its backup policies if it has any.
 _DIGEST_BYTES: Final = 32

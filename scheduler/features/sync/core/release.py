@@ -37,7 +37,6 @@ class Release:
         sync: The sync as it was when the run began.
         deployment: What it records, still without time and services.
         is_fast_forward: The commit is known to descend from the deployed one.
-        fence: Holds while this scheduler leads.
     """
 
     sync: SyncRecord

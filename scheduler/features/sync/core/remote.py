@@ -11,8 +11,6 @@ from typing import Final
 from dray.errors import InvalidRequest
 from dray.views import SyncCredentials, SyncSpec
 
-__all__ = ["Remote", "Transport", "check_sync", "parse_remote"]
-
 INTERVAL_S_MIN: Final = 1.0
 INTERVAL_S_MAX: Final = 86_400.0
 _TEXT_CHARACTERS_MAX: Final = 255

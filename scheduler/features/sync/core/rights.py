@@ -14,8 +14,6 @@ from dray.scheduler.store.core.records import SyncRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import Role, User
 
-__all__ = ["authorize_sync", "check_addresses", "is_admin", "restrict_to_project"]
-
 
 def authorize_sync(snapshot: Snapshot, sync: SyncRecord) -> User | None:
     """Return the user that a sync acts as; None in a cluster without users.

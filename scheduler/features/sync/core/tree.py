@@ -10,8 +10,6 @@ from typing import Final
 from dray.errors import ResourceExhausted
 from dray.views import ProjectFile, SyncSpec
 
-__all__ = ["CommitFiles", "TreeEntry", "find_project_directory", "select_files", "split_blobs"]
-
 _ENTRIES_MAX: Final = 50_000
 _FILE_BYTES_MAX: Final = 2_000_000
 _TOTAL_BYTES_MAX: Final = 12_000_000

@@ -9,17 +9,12 @@ from dray.cluster.upgrades import UpgradeReport, UpgradeStep
 from dray.names import NodeId
 from dray.views import NodeUpgradeState, Upgrade
 
-__all__ = ["ClusterFacts", "EtcdFacts", "NodeFacts"]
-
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
     """One registered node.
 
     Attributes:
-        node_id: Its id.
-        name: Its name.
-        is_manager: It is a manager.
         is_leader: The leader runs on its host.
         joined_unix_s: When it was registered.
         version: The version of its daemon; empty: unknown.
@@ -79,8 +74,6 @@ class ClusterFacts:
         etcd: All members of etcd; empty: they were not asked, or do not respond.
         is_etcd_managed: dray runs etcd on the managers.
         scheduler_versions: The versions of the running schedulers.
-        leader_version: The version of the leader.
-        generation: The cluster's generation.
     """
 
     nodes: tuple[NodeFacts, ...]

@@ -24,15 +24,6 @@ from dray.scheduler.features.upgrades.core.facts import ClusterFacts, EtcdFacts,
 from dray.views import NodeUpgradeState as State
 from dray.views import Upgrade, UpgradePhase
 
-__all__ = [
-    "advance",
-    "count_backups_kept",
-    "finish_backup",
-    "is_at_rest",
-    "list_orders",
-    "progress_of",
-]
-
 PAUSE_S: Final = 3.0  # before each restart; singletons renew their leases meanwhile
 RECONNECT_WAIT_S: Final = 15.0  # until a node that is not connected counts as absent
 HEALTH_TIMEOUT_S: Final = 300.0
@@ -69,8 +60,6 @@ def advance(upgrade: Upgrade, facts: ClusterFacts, waited_s: float) -> Upgrade:
     """Return the next record, which may be the same.
 
     Args:
-        upgrade: The stored record.
-        facts: The cluster.
         waited_s: How long this leader has seen the same `progress_of` the record.
     """
     if not upgrade.is_announced:

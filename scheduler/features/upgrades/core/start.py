@@ -17,8 +17,6 @@ from dray.errors import FailedPrecondition, InvalidRequest
 from dray.scheduler.features.upgrades.core.facts import ClusterFacts
 from dray.views import Upgrade, UpgradeBundle, UpgradePhase
 
-__all__ = ["UpgradeRequest", "check_bundle", "start_upgrade"]
-
 TIMEOUT_RANGE_S: Final = (5.0, 600.0)
 _LIST_ITEMS_MAX: Final = 8  # bundles of a release, and versions of etcd in one
 _ETCD_VERSION: Final = re.compile(r"[0-9]{1,4}\.[0-9]{1,4}\.[0-9]{1,4}")

@@ -23,8 +23,6 @@ from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.utils.processes import run_and_get_error
 from dray.views import SavedBackup, TransferProgress
 
-__all__ = ["ClusterStateBackups"]
-
 FILE_NAME: Final = "cluster.backup"  # in the snapshot; `dray restore --from` expects it
 
 
@@ -32,7 +30,6 @@ class ClusterStateBackups:
     """Makes one backup of the cluster's state at a time."""
 
     def __init__(self, operations: BackupOperations) -> None:
-        """Store the dependencies."""
         self._operations = operations
         self._lock = asyncio.Lock()
 

@@ -41,8 +41,6 @@ from dray.scheduler.store.core.volume_records import (
 from dray.scheduler.store.interface import Delete, Operation, Put
 from dray.views import BackupSelection, RunHistory
 
-__all__ = ["BackupLoop"]
-
 POLL_INTERVAL_S: Final = 2.0
 RECONNECT_GRACE_S: Final = 30.0  # of a term: nodes that have not connected yet are no failure
 EXPIRY_DELAY_MAX_S: Final = 3_600.0  # then backups wait, so that a busy target still expires
@@ -76,7 +74,6 @@ class BackupLoop:
     def __init__(
         self, operations: BackupOperations, cluster: ClusterStateBackups, runner: Runner
     ) -> None:
-        """Store the dependencies."""
         self._operations = operations
         self._cluster = cluster
         self._runner = runner

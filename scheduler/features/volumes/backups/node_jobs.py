@@ -17,8 +17,6 @@ from dray.scheduler.state.core.interfaces import Relay, RelayBroker, RelayInput
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["run_node_job"]
-
 SILENCE_TIMEOUT_S: Final = 60.0  # a node reports every second
 TUNNEL_CONNECTIONS_MAX: Final = 8  # open at once; a job needs one
 
@@ -34,11 +32,7 @@ async def run_node_job(
     """Run a job to its end. Cancelling this stops it.
 
     Args:
-        relays: Reaches the nodes.
         snapshot: Names the node of a node:// repository.
-        node: The node that runs the job.
-        job: The job.
-        on_report: Receives its progress and results.
         archive: The file of a job that stores one.
 
     Raises:

@@ -35,7 +35,6 @@ class Repositories:
     """Gives jobs their target's credentials, and runs them."""
 
     def __init__(self, environment: SchedulerEnvironment) -> None:
-        """Store the dependencies."""
         self._environment = environment
         self._node_passwords: dict[str, str] = {}  # by passphrase; deriving one takes 0.1 s
 

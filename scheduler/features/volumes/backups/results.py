@@ -25,8 +25,6 @@ from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetR
 from dray.scheduler.store.interface import Compare, Operation, Put
 from dray.views import RunHistory
 
-__all__ = ["Outcome", "ResultStore"]
-
 _ATTEMPTS_MAX: Final = 10
 _RETRY_INTERVAL_S: Final = 0.2
 _MIRROR_TIMEOUT_S: Final = 3.0

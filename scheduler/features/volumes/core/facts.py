@@ -18,8 +18,6 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
 
-__all__ = ["find_group", "gather_facts", "key_of"]
-
 STOP_MARGIN_S: Final = 60.0  # beyond the services' own grace periods
 _GROUP_KINDS: Final = frozenset({Kind.MOVE, Kind.CONVERT, Kind.FAILOVER, Kind.RECOVER})
 

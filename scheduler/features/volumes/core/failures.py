@@ -24,8 +24,6 @@ from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.volume_records import VolumeOperation
 
-__all__ = ["describe_remains", "record_failure"]
-
 _REMAINS_BY_STEP: Final[dict[str, str]] = {
     Step.ROLL_BACK: "its services are reverted, but its data may or may not be",
     Step.RESTORE: "the volume has all of its old data or all of the backup",

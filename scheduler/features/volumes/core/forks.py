@@ -17,8 +17,6 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
-__all__ = ["build_fork_pin", "check_fork", "find_fork_source"]
-
 
 def check_fork(
     view: ReplicationView, source: PolicyVolume, destination: PolicyVolume, *, is_tenant: bool

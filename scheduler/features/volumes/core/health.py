@@ -245,8 +245,6 @@ def describe_volumes(
     """Yield a group's volumes for users.
 
     Args:
-        view: The cluster.
-        group: The group.
         ages_s: The ages of the known replicas, by holder.
         activity: What is being done with it.
         image_checks: By holder; None: only a failure that is the stored problem counts.
@@ -276,7 +274,6 @@ def explain_no_failover(
     """Return why a group with `volume_loss` would not fail over now; empty: it would.
 
     Args:
-        view: The cluster.
         group: The group, whose node is assumed to be lost at this moment.
         ages_s: The ages of the known replicas, by holder.
     """

@@ -14,8 +14,6 @@ from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 
-__all__ = ["REBUILD_DELAY_S", "choose_holders"]
-
 REBUILD_DELAY_S: Final = 300.0  # a reboot takes less, and a rebuild sends everything
 
 
@@ -30,8 +28,6 @@ def choose_holders(
     """Return the holders that a group should have next.
 
     Args:
-        view: The cluster.
-        group: The group.
         synced: The holders whose last round succeeded.
         failing: The nodes that repeatedly could not store a snapshot.
         load_by_node: The number of replicas on each node.

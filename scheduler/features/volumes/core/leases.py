@@ -33,18 +33,6 @@ from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = [
-    "WitnessReports",
-    "assume_revoked",
-    "build_assignments",
-    "choose_witnesses",
-    "is_armed",
-    "list_addresses",
-    "measure_stopped_s",
-    "with_acquired",
-    "with_witnesses",
-]
-
 LEASES_MAX: Final = 8  # of one volume, and one more without witnesses
 WitnessReports = Mapping[NodeId, Mapping[str, LeaseState]]
 """What each witness that responded has said, by lease id."""
@@ -62,8 +50,6 @@ def choose_witnesses(
     Two for each replica, so that the writer outlives the loss of as many nodes as it has replicas.
 
     Args:
-        view: The cluster.
-        group: The group.
         holders: Its holders, which are preferred: a failover needs one anyway.
         unreachable: Nodes that its renewals do not reach.
         refusing: Nodes that did not accept their leases, and so could not revoke one.

@@ -14,8 +14,6 @@ from dray.scheduler.planning.reconcile.data.users import list_services
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import StoredVolume
 
-__all__ = ["with_mounting_services", "with_running_operation"]
-
 _SERVICES_PER_VOLUME_MAX: Final = 10
 
 

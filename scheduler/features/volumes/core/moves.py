@@ -41,11 +41,8 @@ def move_volume(
     It counts as made there: if the copy is missing after all, no empty volume takes its place.
 
     Args:
-        snapshot: The store as it is.
-        project: The project.
         volume: Docker's name of the volume.
         node: The node, by name or id.
-        call: The call.
         observed: The leader's view of nodes; None: this scheduler does not lead.
 
     Raises:

@@ -21,35 +21,6 @@ from dray.scheduler.store.core.volume_records import (
     VolumeReplication,
 )
 
-__all__ = [
-    "CLEANUP_STEPS",
-    "READING_KINDS",
-    "STEPS",
-    "Abort",
-    "Decision",
-    "Facts",
-    "GoBack",
-    "Kind",
-    "Postponed",
-    "Run",
-    "Step",
-    "VolumeBusy",
-    "Wait",
-    "abort",
-    "advance",
-    "begin",
-    "check_editable",
-    "choose_next_step",
-    "choose_retry_delay_s",
-    "describe",
-    "enter_step",
-    "find_pins",
-    "is_placeholder",
-    "name_kind",
-    "raise_if_failed",
-    "with_operation",
-]
-
 
 class Kind(enum.StrEnum):
     """What an operation does. The values are stored."""
@@ -393,8 +364,6 @@ def choose_retry_delay_s(
     """Return when a failed step is repeated; None: it has failed for good.
 
     Args:
-        operation: The operation.
-        error: Why the step failed.
         trying_s: For how long this leader has been trying it.
     """
     is_early = trying_s < RETRY_TIMEOUT_S

@@ -43,7 +43,6 @@ class Takeover:
     """A replica that can become the current copy.
 
     Attributes:
-        node_id: Its node.
         snapshot: Its id and age.
         loss_max_s: It lacks at most this many seconds of writes; None: the old node may still
             write.
@@ -146,8 +145,6 @@ def choose_takeover(
     """Return the newest replica on a node that can run the services, or why there is none.
 
     Args:
-        view: The cluster.
-        group: The group.
         node_ids: The nodes that were asked.
         reports: What they have. They were asked after `stopped_s` was measured, so that the time
             in between adds to the loss.

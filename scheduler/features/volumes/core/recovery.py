@@ -32,8 +32,6 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import could_expand_to
 from dray.views import RecoverVolumeResponse
 
-__all__ = ["lost_volume_warnings", "recover_volume"]
-
 _LISTED_VOLUMES_MAX: Final = 10  # volumes in one message
 
 
@@ -48,12 +46,9 @@ def recover_volume(
     """Give up the lost copy of a volume, or make the copy on a node the current one.
 
     Args:
-        snapshot: The store as it is.
         nodes: What the leader knows of the nodes.
-        project: The project.
         volume: The volume's key, its Docker name, or the path of a bind mount.
         node: The node whose copy is chosen, by name or id; empty: the volume starts empty.
-        call: The call.
 
     Raises:
         DrayError: The volume or the copy does not exist, the current copy is not lost, or a

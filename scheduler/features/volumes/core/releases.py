@@ -34,18 +34,6 @@ from dray.scheduler.store.core.volume_records import (
 )
 from dray.views import RevertProjectDataResponse
 
-__all__ = [
-    "FORK_PREFIX",
-    "draft_data_revert",
-    "find_blocking_service",
-    "find_release_snapshot",
-    "get_undo_snapshot_id",
-    "has_replicated_volumes",
-    "list_obsolete",
-    "list_project_groups",
-    "pin_new_lineage",
-]
-
 FORK_PREFIX: Final = f"{RELEASE_PREFIX}-fork-"  # temporary, but no round may remove it
 RELEASES_KEPT: Final = 3
 ABANDONED_FORK_AGE_S: Final = 86_400.0

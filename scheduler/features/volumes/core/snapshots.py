@@ -76,7 +76,6 @@ class RoundPlan:
     """One volume's part of a round.
 
     Attributes:
-        volume: The volume.
         parent_id: The newest snapshot that both nodes have; empty: there is none.
         obsolete_on_source: Snapshots that its own node no longer needs.
         obsolete_on_holder: Snapshots that the holder no longer needs.
@@ -105,7 +104,6 @@ def plan_round(
         volumes: The volumes of one group.
         source: What their node has.
         holder: What the holder has.
-        other_holders: The group's other holders.
         are_others_synced: None of them needs the snapshot that was promoted as its parent.
     """
     replica = find_replica(volumes, holder)
@@ -139,8 +137,6 @@ def plan_cleanup(
     """Return the commands for one volume on one node; None: they wait for the current copy's node.
 
     Args:
-        view: The cluster.
-        node_id: The node.
         stored: What its pool has of the volume.
         removed_lineages: Those of the volumes that users have removed in this term.
     """

@@ -49,8 +49,6 @@ from dray.views import (
     VerifyBackupResponse,
 )
 
-__all__ = ["VolumeBackupHandlers", "find_permitted_volume"]
-
 _NAME_CHARS_MAX: Final = 1_024
 
 

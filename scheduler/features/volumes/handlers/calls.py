@@ -28,8 +28,6 @@ from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.scheduler.store.interface import Compare
 from dray.views import SavedBackup, TransferProgress
 
-__all__ = ["OperationCalls", "draft_operation"]
-
 PROGRESS_INTERVAL_S: Final = 1.0
 
 

@@ -39,8 +39,6 @@ from dray.views import (
     SnapshotProjectResponse,
 )
 
-__all__ = ["SNAPSHOT_CALL_TIMEOUT_S", "SnapshotHandlers"]
-
 SNAPSHOT_CALL_TIMEOUT_S: Final = releases.SNAPSHOT_TIMEOUT_S + releases.FOLLOW_UP_TIMEOUT_S + 1.0
 
 

@@ -27,8 +27,6 @@ from dray.views import (
     SetBackupTargetResponse,
 )
 
-__all__ = ["TargetHandlers"]
-
 _CREDENTIALS_BYTES_MAX: Final = 65_536
 
 

@@ -27,8 +27,6 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.views import BackupSelection, RunHistory
 
-__all__ = ["back_up", "restore", "save_replaced_data", "verify"]
-
 
 async def back_up(jobs: BackupOperations, attempt: Attempt) -> None:
     """Back up all volumes of the operation at one instant."""

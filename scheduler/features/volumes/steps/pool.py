@@ -22,16 +22,6 @@ from dray.scheduler.planning.replication.groups import GroupVolume
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft
 
-__all__ = [
-    "clone_source",
-    "convert",
-    "prepare_conversion",
-    "record_places",
-    "remove_source_snapshot",
-    "roll_back",
-    "snapshot_source",
-]
-
 _REVERT_SUFFIX: Final = "before-revert"
 _FORK_SUFFIX: Final = "before-fork"
 

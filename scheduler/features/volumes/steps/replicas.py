@@ -35,15 +35,6 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import VolumeKey
 
-__all__ = [
-    "Failover",
-    "catch_up",
-    "inspect_replicas",
-    "promote",
-    "pull_images",
-    "send_last_changes",
-]
-
 CATCH_UP_ROUNDS_MAX: Final = 5
 CAUGHT_UP_ROUND_S: Final = 2.0  # after a round this short, the services stop for the last one
 _INSPECT_TIMEOUT_S: Final = 5.0
@@ -189,7 +180,6 @@ class Failover:
     """Replaces lost copies by replicas, during one term."""
 
     def __init__(self, term: Term, lease_sync: LeaseSync) -> None:
-        """Store the dependencies."""
         self._term = term
         self._lease_sync = lease_sync
         self._slots = asyncio.Semaphore(_TAKEOVERS_MAX)

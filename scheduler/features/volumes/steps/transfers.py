@@ -38,18 +38,6 @@ from dray.volume_archive.entries import (
     display_path,
 )
 
-__all__ = [
-    "CONTENT_PATH",
-    "check_target",
-    "compare_and_switch",
-    "compare_copies",
-    "copy",
-    "list_stored_volumes",
-    "relay_archive",
-    "remove_copy",
-    "remove_source",
-]
-
 CONTENT_PATH: Final = "/."  # of the volume, without a directory around it
 _LISTING_TIMEOUT_S: Final = 60.0
 _REMOVAL_TIMEOUT_S: Final = 1_800.0

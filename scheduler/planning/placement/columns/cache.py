@@ -119,7 +119,6 @@ class CachedColumns:
 
     Attributes:
         columns: The columns; the caller that takes them owns them, and changes them in place.
-        view_position: The position of the view.
     """
 
     columns: tuple[NDArray[Any], ...]
@@ -167,10 +166,6 @@ class ViewCache:
         self, key: Hashable, position: int
     ) -> tuple[CachedColumns, NDArray[np.intp]] | None:
         """Check out cached columns for a view's exclusive use, until `store_columns`.
-
-        Args:
-            key: Their key.
-            position: The position of the view.
 
         Returns:
             The columns and the rows that may have changed, some more than once; None if there are

@@ -31,16 +31,6 @@ from dray.scheduler.planning.placement.node import (
     task_kind_of,
 )
 
-__all__ = [
-    "UNLIMITED",
-    "PlacementView",
-    "TaskCountsByNode",
-    "build_placement_view",
-    "reservation_row",
-    "subtract_demand",
-    "update_placement_view",
-]
-
 UNLIMITED: Final = 2**63 - 1  # the largest signed 64-bit integer
 """Free amount of a resource that the node is not limited in; it never decreases."""
 
@@ -116,7 +106,6 @@ def reservation_row(
     """Return the amounts that one task takes, int64[n_resources]; unknown resources are left out.
 
     Args:
-        reservations: What the task reserves.
         resources: Names of the columns.
     """
     return np.array(resource_amounts_of_kind(task_kind_of(reservations), resources), dtype=np.int64)
@@ -171,7 +160,6 @@ def update_placement_view(
     Args:
         view: The last view, which is not changed.
         changed: Changed and new nodes, each once.
-        removed: Removed nodes.
     """
     updated = {node.node_id: node for node in changed}
     removed_ids = set(removed)
@@ -346,7 +334,6 @@ def _recompute_rows(
     Args:
         view: The last view.
         free: int64[n_nodes, n_resources], changed in place.
-        nodes: The nodes.
     """
     if not nodes:
         return view.capacity, free, view.gpu_free, view.gpu_model

@@ -22,8 +22,6 @@ from dray.scheduler.planning.placement.eligibility import (
 from dray.scheduler.planning.placement.node import PlacementNode
 from dray.scheduler.planning.placement.result import RefusalReason
 
-__all__ = ["AttributeMasks", "ConditionMask", "attribute_masks"]
-
 ConditionMask: TypeAlias = "tuple[RefusalReason, NDArray[np.bool_]]"
 """A reason, and bool[n_nodes]: True where the condition holds."""
 

@@ -51,7 +51,6 @@ class TaskGroup:
     """New tasks of one service with equal requests, which are placed together.
 
     Attributes:
-        service: The service.
         spec: Its specification.
         slots: Slots that need a node, in order.
         replicas_wanted: All tasks that the service will have when everything is placed.
@@ -81,17 +80,14 @@ class TaskRequest:
     """The requests of a group's tasks, which do not change while it is placed.
 
     Attributes:
-        spec: The service.
         amounts: int64[n_resources], the amounts that one task takes.
         free_amounts_min: int64[n_resources], the free amounts that a node needs: the lowest number
             where the task takes nothing, so that a deficit there does not matter.
         requested_columns: Resources of which it takes some; that of tasks is always among them.
         demand: The same for the score and the choice of devices.
-        gpu: GPUs, or None.
         allowed_gpu_models: bool[n_models], the usable models; None: any.
         policy: BINPACK or SPREAD.
         required_host_ports: Ports of the node.
-        affinities: Affinities.
         unsatisfiable_reasons: Reasons why no node can take it.
         attribute_mask_key: Key of its conditions on nodes' attributes.
         ranking_key: Key of its ranking of nodes: groups with equal keys share one.
@@ -162,7 +158,6 @@ def gpu_demand(
 
     Args:
         models: The cluster's models of GPUs.
-        gpu: The requested GPUs.
         amounts: int64[n], of the resources that the score uses.
     """
     if gpu is None:

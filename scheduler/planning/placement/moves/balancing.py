@@ -43,7 +43,6 @@ def plan_balancing_moves(
 
     Args:
         cluster: The cluster; not changed.
-        budget_moves: Limit of the number of moves.
         unmovable: Services that are not moved.
     """
     balancer = _Balancer(cluster, unmovable)

@@ -61,7 +61,6 @@ class MovePlan:
     """Moves in the order in which they can be made.
 
     Attributes:
-        moves: The moves.
         emptied_nodes: Nodes that lose all their tasks, but those of global services.
         load_max_before: The highest load of a node: the larger of its shares of CPU and memory.
         load_max_after: The same after all moves.
@@ -87,7 +86,6 @@ def plan_moves(
     Args:
         cluster: The cluster; not changed.
         budget_moves: Limit of the number of moves, >= 0.
-        goal: The goal.
         unmovable: Further services that are not moved.
     """
     cluster = replace(
@@ -124,7 +122,6 @@ def plan_consolidation(
 
     Args:
         cluster: The cluster; not changed.
-        budget_moves: Limit of the number of moves.
         unmovable: Services that are not moved.
     """
     prices = cluster.attributes.prices(cluster.rules.price_label)

@@ -34,15 +34,12 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 
-__all__ = ["ColocationGroups"]
-
 
 @dataclass(slots=True)
 class _VolumeGroup:
     """Volumes that are connected by the services that mount them.
 
     Attributes:
-        volumes: Their keys.
         task_counts: Number of tasks of each service that mounts one.
         data_nodes: Nodes that have some of the data.
         allowed_nodes: Nodes that have their network data mounted, and no stale copy; None: any.

@@ -21,22 +21,6 @@ from dray.scheduler.store.core.records import VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import StoredVolume
 
-__all__ = [
-    "RECOVER_COMMAND",
-    "NodeObservations",
-    "current_copy",
-    "is_copy_gone",
-    "is_known_to_have_no_copy",
-    "is_node_lost",
-    "nodes_with_stale_copy",
-    "pin_after_copy_removed",
-    "pin_volume_to_node",
-    "pinned_node_name",
-    "stale_copy_on",
-    "volume_display_name",
-    "with_copy_generation",
-]
-
 RECOVER_COMMAND: Final = "dray volume recover"  # named by each note about a lost volume
 STALE_COPIES_MAX: Final = 64  # recorded for one volume; older ones are known only by reports
 NodeObservations: TypeAlias = Mapping[NodeId, NodeObservation]

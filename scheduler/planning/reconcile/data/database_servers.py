@@ -17,14 +17,6 @@ from dray.scheduler.planning.reconcile.data.volumes import is_local_volume
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, value_scope
 
-__all__ = [
-    "ServerConflict",
-    "are_rival_servers",
-    "is_active",
-    "is_network_data",
-    "list_server_conflicts",
-]
-
 _SLOTS_MAX: Final = 100  # compared of a service whose replicas each have a volume
 
 
@@ -34,7 +26,6 @@ class ServerConflict:
 
     Attributes:
         name: Docker's name of the volume, or the path.
-        first: A service.
         second: Another one, which sorts after it; or the same, for its replicas.
     """
 

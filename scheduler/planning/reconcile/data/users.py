@@ -30,16 +30,6 @@ from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, could_expand_to, has_placeholders, value_scope
 
-__all__ = [
-    "DataMount",
-    "find_owner_slots",
-    "list_data_mounts",
-    "list_mounts",
-    "list_services",
-    "list_tasks",
-    "strip_slot_suffix",
-]
-
 _SLOT_SUFFIX: Final = re.compile(r"//([0-9]+)$")
 _SLOT_DIGITS_MAX: Final = 6
 _MOUNT_INDEXES_MAX: Final = 3  # a write compares two snapshots, while the leader reads a third
@@ -51,8 +41,6 @@ class DataMount:
     """A named volume or a bind mount of one revision of a service.
 
     Attributes:
-        record: The revision.
-        mount: The mount.
         name: Docker's name of the volume, or the path; placeholders are not expanded.
         volume: Its declaration; None: it is a bind mount, or no longer declared.
     """

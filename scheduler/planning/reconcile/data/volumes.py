@@ -63,26 +63,6 @@ from dray.templates.swarm import (
     value_scope,
 )
 
-__all__ = [
-    "VOLUME_LOSS_GRACE_S",
-    "VolumePinning",
-    "compute_volume_pinning",
-    "external_volume_pins",
-    "first_task_node",
-    "is_local_volume",
-    "is_node_down_or_removed",
-    "is_on_network_file_system",
-    "local_volume_pins",
-    "may_have_per_slot_data",
-    "nodes_with_network_data",
-    "nodes_without_copy",
-    "per_slot_pinnings",
-    "pinning_volume_keys",
-    "pins_to_restart_empty",
-    "task_volume_keys",
-    "volume_name_for_slot",
-]
-
 VOLUME_LOSS_GRACE_S: Final = 30.0  # after the failover delay, so that a short outage loses no data
 _NETWORK_FS_TYPES: Final = frozenset(
     {"nfs", "nfs4", "cifs"}
@@ -100,7 +80,6 @@ class VolumePinning:
         is_unsatisfiable: Its volumes are on different nodes, or only stale copies are left.
         has_network_data: Some data is on a network file system, where two tasks would both write to
             it.
-        pin_changes: Changes of volume pins.
         notes: Remarks for users.
     """
 
@@ -119,9 +98,6 @@ def pinning_volume_keys(
     """Return the volumes and paths whose data pins a service, in order, each once.
 
     Args:
-        context: What the plan is made from.
-        service: The service.
-        spec: What was asked for.
         slot: Those that only this slot has; 0: those that all its tasks share.
     """
     record = context.snapshot.projects.get(service.project)
@@ -197,11 +173,7 @@ def per_slot_pinnings(
     """Return where each slot must run because of data that only it has; empty: there is none.
 
     Args:
-        context: What the plan is made from.
-        service: The service.
-        spec: What was asked for.
         wanted: Its slots, with the node that holds the data which they share.
-        held: Its tasks by slot.
     """
     if not may_have_per_slot_data(spec) or not pinning_volume_keys(context, service, spec, 1):
         return {}

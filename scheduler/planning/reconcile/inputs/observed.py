@@ -39,7 +39,6 @@ class NodeObservation:
         condition_since_unix_s: When it entered the condition.
         info: From its last Hello; None: it has not connected in this term.
         usage: Its last reported usage, or None.
-        faults: Its faults.
         is_leaving: It leaves permanently, and waits for its tasks to move.
         has_reported_all_attempts: It has reported all its attempts in its current incarnation.
         volumes: Names of its Docker volumes that belong to projects.
@@ -158,7 +157,6 @@ class ConditionChange:
     """A change of a node's condition.
 
     Attributes:
-        node_id: The node.
         before: Its previous condition; the same as `after` if it has not returned with its zone.
         after: Its new condition.
         zone: The zone whose outage or return this is part of; empty: it concerns the node alone.

@@ -314,8 +314,6 @@ def leaving_tasks(
 
     Args:
         moves: The moves as stored, or None.
-        held: The assigned tasks.
-        has_ended: Returns whether a task is over.
     """
     leaving: dict[TaskId, TaskDeparture] = {}
     for move in moves.run.moves if moves and moves.run else ():

@@ -15,8 +15,6 @@ from dray.model import Assignment, ServiceKey, SlotKey, TaskAssignment
 from dray.names import NodeId, TaskId
 from dray.scheduler.store.core.snapshot import Snapshot
 
-__all__ = ["AssignedTask", "TaskIndex"]
-
 _TASK_ID_SHARD_COUNT: Final = 1_024  # of the id map: a change copies 2,000 of 2,000,000 entries
 
 
@@ -111,7 +109,6 @@ class TaskIndex(Mapping[ServiceKey, Mapping[int, list[AssignedTask]]]):
         """Apply another snapshot, and return the services whose tasks have changed.
 
         Args:
-            snapshot: The snapshot.
             node_ids: Only these nodes, to take in a large one in parts; None: all.
         """
         touched: set[ServiceKey] = set()

@@ -12,15 +12,6 @@ from dray.scheduler.state.core.ingress.routes import LOCAL_ISSUER, RequiredCerti
 from dray.scheduler.store.core.records import IngressKey
 from dray.utils.backoff import Backoff
 
-__all__ = [
-    "LOCAL_CERTIFICATE_VALIDITY_S",
-    "choose_renewal_unix_s",
-    "issuer_of_certificate",
-    "renewal_due_unix_s",
-    "retry_backoff_s",
-    "retry_due_unix_s",
-]
-
 LOCAL_CERTIFICATE_VALIDITY_S: Final = 90 * 86_400.0  # from the day on which the local CA issues it
 RENEW_AT_VALIDITY_FRACTION: Final = 2 / 3  # of a certificate's validity
 SUGGESTED_VALIDITY_FRACTION_MAX: Final = 0.8  # a later renewal would leave no time for retries
@@ -65,7 +56,6 @@ def renewal_due_unix_s(
 
     Args:
         key: The stored certificate, if any.
-        required: The required certificate.
         now_unix_s: Wall clock; stored times after it come from a clock that was ahead.
     """
     if key is None or key.requested_unix_s:

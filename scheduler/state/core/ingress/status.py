@@ -17,14 +17,6 @@ from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import CertificateStatus
 
-__all__ = [
-    "certificate_statuses",
-    "certificate_warnings",
-    "describe_failure",
-    "format_time",
-    "is_expiring",
-]
-
 # A certificate is expiring with less than both left. Renewal begins well before that.
 EXPIRY_WARNING_S: Final = 14 * 86_400.0
 EXPIRY_WARNING_VALIDITY_FRACTION: Final = 1 / 6

@@ -27,18 +27,6 @@ from dray.names import ClusterId, TaskId, dns_label
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.runtime.interface import ContainerIdentity, ContainerNetwork, ContainerRequest
 
-__all__ = [
-    "RestoredMount",
-    "SourceKind",
-    "TrialCheck",
-    "build_trial_request",
-    "derive_trial_cluster_id",
-    "isolate_mount",
-    "make_restored_bind",
-    "plan_trial_check",
-    "split_restored_mounts",
-]
-
 CHECK_INTERVAL_S: Final = 1.0
 HEALTHY_TIMEOUT_MIN_S: Final = 600.0  # a database's crash recovery can take minutes
 HEALTHY_TIMEOUT_MAX_S: Final = 24 * 3600.0

@@ -19,15 +19,6 @@ from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
 from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import Backup, BackupSelection
 
-__all__ = [
-    "describe_snapshot",
-    "find_expired",
-    "find_group_member",
-    "select_backup",
-    "tag_cluster_backup",
-    "tag_volume_backup",
-]
-
 BEFORE_RESTORE_RETENTION_S: Final = 30 * 86_400.0
 _FUTURE_S: Final = 86_400.0  # a backup that is further ahead was dated by a wrong clock
 
@@ -241,9 +232,7 @@ def find_expired(
     Args:
         snapshots: The snapshots of a target, oldest first.
         keep_by_volume: The policies' `keep`. Other volumes keep everything.
-        cluster: This cluster.
         cluster_keep: How many backups of the cluster's state are kept; None: all.
-        now_unix_s: The wall clock.
         statuses: The results of the volumes whose verifications count.
     """
     maker = (cluster.cluster_id, str(cluster.generation), list_instance_ids(cluster)[-1])

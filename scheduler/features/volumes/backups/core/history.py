@@ -35,9 +35,7 @@ def is_due(
 
     Args:
         schedule: The schedule. Several missed times cause one run.
-        history: The results so far.
         since_unix_s: Times and failures before this do not count.
-        now_unix_s: The wall clock.
         retries_max: Retries after consecutive failures; None: no limit.
     """
     times = (since_unix_s, history.succeeded_unix_s, history.failed_unix_s)

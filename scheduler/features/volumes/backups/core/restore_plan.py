@@ -39,8 +39,6 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import could_expand_to
 from dray.views import VolumeTarget
 
-__all__ = ["build_restored_pin", "choose_restore_node", "describe_destination", "refuse_if_in_use"]
-
 _VOLUME_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{1,254}")
 
 

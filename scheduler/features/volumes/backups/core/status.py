@@ -14,14 +14,6 @@ from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import BackupTarget, ProtectedVolume, RunHistory, TransferProgress
 
-__all__ = [
-    "describe_protected_volumes",
-    "describe_targets",
-    "find_status",
-    "list_missing_target_events",
-    "list_missing_target_warnings",
-]
-
 
 def find_status(snapshot: Snapshot, volume: PolicyVolume) -> BackupStatus | None:
     """Return a volume's results; None: it has none with the repository of its present target."""

@@ -32,8 +32,6 @@ from dray.views import (
     SetBackupTargetResponse,
 )
 
-__all__ = ["check_target", "find_target", "remove_target", "set_target"]
-
 TARGETS_MAX: Final = 20
 KEEP_MAX: Final = 1_000
 PASSPHRASE_CHARS_MIN: Final = 12  # every node can try to guess it from the repository's key file
