@@ -14,7 +14,6 @@ from dray.clock import Clock
 from dray.cluster.revisions import choose_rollback_revision
 from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.core.answers import cluster_info, cluster_objects
-from dray.docker_api.core.answers import cluster_objects as network_members
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
 from dray.docker_api.core.answers.services import build_service_entries, is_rolled_back
 from dray.docker_api.core.answers.tasks import (
@@ -364,13 +363,13 @@ class ReadHandlers:
             attached = {
                 entry.id: entry
                 for entry in await self._build_service_entries(client, resolved)
-                if network_members.is_attached(entry, network_id)
+                if cluster_objects.is_attached(entry, network_id)
             }
             if is_verbose:
                 services = [service for service in listed if _get_service_id(service) in attached]
                 tasks = await self._fetch_tasks(client, [])
                 nodes = (await self._fetch_nodes(client))[1]
-                members["Services"] = network_members.build_network_services(
+                members["Services"] = cluster_objects.build_network_services(
                     attached.values(),
                     await self._build_task_entries(client, services, tasks),
                     {node.id: node.json["Status"]["Addr"] for node in nodes},
@@ -378,7 +377,7 @@ class ReadHandlers:
         with contextlib.suppress(Unavailable):  # a host without an engine has no containers
             reply = await self._engine.request("GET", "/containers/json")
             if reply.status < 400:
-                containers = network_members.build_network_containers(reply.json(), attached)
+                containers = cluster_objects.build_network_containers(reply.json(), attached)
                 members["Containers"] = containers
         return members
 

@@ -23,7 +23,6 @@ from typing import Final
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.node.volumes.pool import btrfs, grower, image
-from dray.node.volumes.pool import grower as growth
 from dray.node.volumes.pool.blocking import FULL_HINT, call, find_program, run_helper
 
 POOL_DIRECTORY: Final = "pool"  # in the data directory
@@ -188,7 +187,7 @@ class Pool:
             if self.is_in_file:
                 with contextlib.suppress(ResourceExhausted):  # what is left may suffice
                     space = await call(
-                        growth.grow, self._image, self.root, self._size_bytes_max, data_bytes
+                        grower.grow, self._image, self.root, self._size_bytes_max, data_bytes
                     )
                     total_bytes, free_bytes = space.total_bytes, space.free_bytes
                     available_bytes = space.available_bytes
@@ -274,8 +273,8 @@ class Pool:
         await call(image.unmount, self.root)
         await call(image.create_file, partial)
         try:
-            limit_bytes = await call(growth.find_size_limit, partial, self._size_bytes_max)
-            size_bytes = min(wanted_bytes // growth.STEP_BYTES * growth.STEP_BYTES, limit_bytes)
+            limit_bytes = await call(grower.find_size_limit, partial, self._size_bytes_max)
+            size_bytes = min(wanted_bytes // grower.STEP_BYTES * grower.STEP_BYTES, limit_bytes)
             if size_bytes < SIZE_BYTES_MIN:
                 raise ResourceExhausted(
                     f"there is no space for a storage pool of {SIZE_BYTES_MIN // _MIB} MiB in "

@@ -36,7 +36,7 @@ from dray.views import (
 )
 
 RESPONSE_TIMEOUT_S: Final = 8.0  # 5 s to open the relay, plus time to read the response
-_FORWARD_TIMEOUT_S: Final = RESPONSE_TIMEOUT_S + 1.0  # clients wait for 10 s
+FORWARDED_QUERY_TIMEOUT_S: Final = RESPONSE_TIMEOUT_S + 1.0  # clients wait for 10 s
 MEMBERS_MAX: Final = 10_000
 
 T = TypeVar("T")
@@ -45,7 +45,7 @@ T = TypeVar("T")
 class NodeQueryHandlers(Handlers):
     """One scheduler's handlers of the RPCs that query a node."""
 
-    @Rpc("ListMembers", Right.INSPECT, Routing.LEADER, forward_timeout_s=_FORWARD_TIMEOUT_S)
+    @Rpc("ListMembers", Right.INSPECT, Routing.LEADER, forward_timeout_s=FORWARDED_QUERY_TIMEOUT_S)
     async def list_members(self, request: cluster_pb2.ListMembersRequest) -> HandlerResult:
         """Return the members of gossip as one node sees them, by name."""
         state = self._states.current()
@@ -55,7 +55,7 @@ class NodeQueryHandlers(Handlers):
         members.sort(key=lambda member: (member.name, member.node_id))
         return HandlerResult(ListMembersResponse(members=tuple(members[:MEMBERS_MAX])), state)
 
-    @Rpc("ExplainDns", Right.READ, Routing.LEADER, forward_timeout_s=_FORWARD_TIMEOUT_S)
+    @Rpc("ExplainDns", Right.READ, Routing.LEADER, forward_timeout_s=FORWARDED_QUERY_TIMEOUT_S)
     async def explain_dns(self, request: cluster_pb2.ExplainDnsRequest) -> HandlerResult:
         """Return what a node's DNS answers for a name, and why."""
         query = from_proto(request.query, DnsQuery, name="query")
@@ -72,7 +72,7 @@ class NodeQueryHandlers(Handlers):
         answers = await self._query_node(record, OpenRelay(dns=query), DnsAnswer)
         return HandlerResult(ExplainDnsResponse(node=record.name, answer=answers[-1]), state)
 
-    @Rpc("GetUsageHistory", Right.READ, Routing.LEADER, forward_timeout_s=_FORWARD_TIMEOUT_S)
+    @Rpc("GetUsageHistory", Right.READ, Routing.LEADER, forward_timeout_s=FORWARDED_QUERY_TIMEOUT_S)
     async def get_usage_history(self, request: cluster_pb2.GetUsageHistoryRequest) -> HandlerResult:
         """Return a node's resource usage over the last hour."""
         query = from_proto(request.query, UsageQuery, name="query")

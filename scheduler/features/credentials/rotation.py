@@ -29,7 +29,6 @@ from dray.scheduler.application.feature import Handlers
 from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.features.credentials.core import rotation
-from dray.scheduler.features.credentials.core import rotation as secrets_keys
 from dray.scheduler.features.credentials.deploy_keys import warn_of_retired_pins
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.state.environment import HandlerResult, SchedulerEnvironment
@@ -148,7 +147,7 @@ class SecretsKeyHandlers(Handlers):
         key = self._environment.random_bytes(KEY_BYTES)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return secrets_keys.rotate_key(snapshot, self._environment.sealer, key, call)
+            return rotation.rotate_key(snapshot, self._environment.sealer, key, call)
 
         return await self._writer.commit_or_dry_run(request, draft)
 
@@ -163,7 +162,7 @@ class SecretsKeyHandlers(Handlers):
             managers = tuple(parse_host_port(server.address).host for server in servers)
 
         def draft(snapshot: Snapshot, _: WriteContext) -> Draft:
-            return secrets_keys.retire_old_keys(snapshot, self._environment.sealer, managers)
+            return rotation.retire_old_keys(snapshot, self._environment.sealer, managers)
 
         return await self._writer.commit_or_dry_run(request, draft)
 

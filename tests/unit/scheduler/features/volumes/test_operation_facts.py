@@ -16,8 +16,8 @@ from dray.model import (
     ServiceKey,
 )
 from dray.scheduler.commands.core.draft import Draft
+from dray.scheduler.commands.core.rules.volumes import allow_conversions
 from dray.scheduler.features.volumes.core import intents, operations
-from dray.scheduler.features.volumes.core import intents as conversions
 from dray.scheduler.features.volumes.core.facts import gather_facts
 from dray.scheduler.features.volumes.core.failures import record_failure
 from dray.scheduler.features.volumes.core.operations import Abort, Facts, Kind, Postponed, Step
@@ -323,9 +323,9 @@ UNCONVERTED = with_state(protected(), is_pooled=False, conversion_error="no btrf
 )
 def test_a_failed_conversion_stops_no_service_again(view, is_explained, may_convert):
     """It is repeated while nothing uses the volume."""
-    problem = conversions.explain_failed_conversion(group_of(view))
+    problem = intents.explain_failed_conversion(group_of(view))
     assert problem.endswith("tries again: no btrfs") if is_explained else problem == ""
-    assert conversions.may_convert(view.snapshot, group_of(view)) is may_convert
+    assert intents.may_convert(view.snapshot, group_of(view)) is may_convert
 
 
 def test_an_apply_allows_the_conversions_of_its_own_project_again():
@@ -333,7 +333,7 @@ def test_an_apply_allows_the_conversions_of_its_own_project_again():
 
     def apply(view, project):
         draft = Draft((), (), view.snapshot, None, project)
-        return conversions.allow_conversions(view.snapshot, draft)
+        return allow_conversions(view.snapshot, draft)
 
     allowed = with_state(UNCONVERTED, conversion_error="", problem="")
     assert apply(UNCONVERTED, "shop").snapshot_after == allowed.snapshot

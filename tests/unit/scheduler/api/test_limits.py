@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from dray.client.channels import DEFAULT_LIMITS
-from dray.scheduler.api.calls import FORWARD_TIMEOUT_S
 from dray.scheduler.features.cluster.node_queries import (
     FORWARDED_QUERY_TIMEOUT_S,
     RESPONSE_TIMEOUT_S,
 )
 from dray.scheduler.features.projects.explain import LOG_TIMEOUT_S
+from dray.scheduler.state.peers import FORWARD_TIMEOUT_S
 
 
 def test_limits_fit_into_one_another() -> None:
