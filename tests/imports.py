@@ -2,7 +2,8 @@
 
 The table names modules by pattern, also ones that do not exist yet. This file lists the modules
 that exist, writes import-linter contracts about them, and reports every broken one as `path:line`.
-It also reports import cycles between modules, including imports in functions and for typing.
+It also reports import cycles between modules, and between a daemon's packages at any depth,
+including imports in functions and for typing.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -152,19 +154,36 @@ def contracts(modules: list[str], table: dict[str, Any]) -> list[Contract | Laye
     return [*(contract for contract in found if contract.sources and contract.forbidden), *layers]
 
 
-def find_cycle() -> list[str]:
-    """Return the imports of one cycle, in the linter's notation; empty if there is none."""
+def find_cycles(daemons: list[str]) -> Iterator[str]:
+    """Yield the imports of one cycle of modules, and of one between a daemon's packages."""
     graph = grimp.build_graph("dray", cache_dir=None)
-    imported = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
-    try:
-        graphlib.TopologicalSorter(imported).prepare()
-    except graphlib.CycleError as error:
-        return [
-            f"{importer} -> {module} (l.{details['line_number']}), which is part of a cycle"
-            for module, importer in itertools.pairwise(error.args[1])
-            for details in graph.get_import_details(importer=importer, imported=module)
-        ]
-    return []
+    imports = [(a, b) for a in graph.modules for b in graph.find_modules_directly_imported_by(a)]
+    between_siblings = {
+        siblings: pair
+        for pair in imports
+        if all(matches(module, daemons) for module in pair) and (siblings := _find_siblings(*pair))
+    }
+    for kind, edges in (
+        ("modules", {pair: pair for pair in imports}),
+        ("packages", between_siblings),
+    ):
+        sorter = graphlib.TopologicalSorter()
+        for source, target in edges:
+            sorter.add(target, source)
+        try:
+            sorter.prepare()
+        except graphlib.CycleError as error:
+            for importer, module in map(edges.get, itertools.pairwise(error.args[1])):
+                line = graph.get_import_details(importer=importer, imported=module)[0][
+                    "line_number"
+                ]
+                yield f"{importer} -> {module} (l.{line}), which is part of a cycle of {kind}"
+
+
+def _find_siblings(first: str, second: str) -> tuple[str, ...] | None:
+    """Return the children of two modules' common package that hold them, unless they are nested."""
+    paths = (itertools.accumulate(module.split("."), "{}.{}".format) for module in (first, second))
+    return next((pair for pair in zip(*paths, strict=False) if pair[0] != pair[1]), None)
 
 
 def main() -> int:
@@ -189,7 +208,7 @@ def main() -> int:
         )
     if done.returncode:
         print(_with_paths(top, done.stdout + done.stderr))
-    if cycle := find_cycle():
+    if cycle := list(find_cycles(table["layers"][-1])):
         print(_with_paths(top, "\n".join(cycle)))
     print(f"{len(found)} contracts about {len(modules)} modules")
     return done.returncode or int(bool(cycle))

@@ -80,7 +80,6 @@ GROUPS: Final = {
     "volumes": Group(
         (
             "scheduler/features/volumes/core/**/*.py",
-            "scheduler/features/volumes/backups/core/**/*.py",
             "scheduler/planning/reconcile/data/users.py",
             "scheduler/planning/reconcile/succession.py",
             "scheduler/planning/reconcile/data/database_servers.py",

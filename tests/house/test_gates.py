@@ -154,6 +154,12 @@ BREACHES: Final = {
     "other program": Breach("node/gate.py", "import dray.scheduler\n", 0, "imports dray.scheduler"),
     "upwards": Breach("docker_api/gate.py", "import dray.host\n", 0, "imports dray.host"),
     "cycle": Breach("host/layout.py", "import dray.host.steps\n", 0, "part of a cycle"),
+    "inner layer": Breach(
+        "scheduler/store/gate.py",
+        "import dray.scheduler.metrics\n",
+        0,
+        "imports dray.scheduler.metrics",
+    ),
     "extra": Breach("cli/extra.py", "import numpy\n", 0, "imports numpy"),
     "core folder": Breach("node/health/core/probe.py", "import socket\n", 0, "imports socket"),
     "generated": Breach("scheduler/store/etcdpb/etcd_pb2.py", "# by hand\n", 0, "Not what"),

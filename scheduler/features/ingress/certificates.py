@@ -1,7 +1,7 @@
 """Obtains and renews TLS certificates for the ingress proxies; runs only on the leader.
 
 Each certificate has one record in the store, with its private key encrypted. A failure is stored in
-that record with its reason, and retried on the schedule of `core/renewal.py`.
+that record with its reason, and retried on the schedule of `state/core/ingress/renewal.py`.
 """
 
 from __future__ import annotations

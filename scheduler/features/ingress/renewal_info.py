@@ -1,7 +1,7 @@
 """Asks the ACME CA when to renew each certificate (ARI, RFC 9773), and stores its suggestion.
 
 This is how a CA announces that it will revoke certificates early. Without a suggestion, the
-schedule of `core/renewal.py` applies.
+schedule of `state/core/ingress/renewal.py` applies.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ from dray.scheduler.commands.core.rules.checks import check_project, list_ipv6_w
 from dray.scheduler.commands.core.rules.contents import plan_contents, with_relabeled_entries
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
-from dray.scheduler.features.volumes.backups.core.status import list_missing_target_warnings
+from dray.scheduler.features.volumes.core.backups.status import list_missing_target_warnings
 from dray.scheduler.features.volumes.core.releases import (
     get_undo_snapshot_id,
     has_replicated_volumes,

@@ -187,7 +187,7 @@ def _service_events(before: Snapshot, after: Snapshot) -> Iterator[EventDraft]:
         if old is new or (old and new and old.revision == new.revision):
             continue
         if any(record and record.spec.dray.run for record in (old, new)):
-            continue  # `planning/round/run_events.py` covers job runs
+            continue  # `planning/round/events.py` covers job runs
         subject = f"{key.project}/{key.service}"
         if new is None:
             project = after.projects.get(key.project)  # the write that removed it changed that, too

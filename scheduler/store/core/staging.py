@@ -10,9 +10,10 @@
    transaction deletes the `PendingRecord`.
 
 A writer that dies before step 3 has changed nothing, and the leader removes its leftovers
-(`leader/cleanup.py`). One that dies after it has committed everything, and the project's next
-writer, or the leader, completes step 4. Several may do so concurrently, since a part is applied
-only while it exists. Until then no other write of the project is accepted (`api/writes/commit.py`).
+(`leader/store_maintenance.py`). One that dies after it has committed everything, and the project's
+next writer, or the leader, completes step 4. Several may do so concurrently, since a part is
+applied only while it exists. Until then no other write of the project is accepted
+(`commands/commit.py`).
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ from dray.model import (
 from dray.restic.failures import Failure, build_error
 from dray.restic.location import LocationKind
 from dray.scheduler.features.volumes.backups import loop
-from dray.scheduler.features.volumes.backups.core import history
+from dray.scheduler.features.volumes.core.backups import history
 from dray.scheduler.features.volumes.core.problems import list_backup_symptoms
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode

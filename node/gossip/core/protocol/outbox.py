@@ -179,7 +179,7 @@ class Outbox:
 # Queues gossip updates for retransmission and packs them into datagrams. An update is piggybacked
 # on outgoing messages a bounded number of times, which grows with the logarithm of the cluster
 # size, and is then dropped. Receiving it from a peer counts as half a send. A node that missed it
-# catches up through anti-entropy (`facts.sync`).
+# catches up through anti-entropy (`sync`).
 
 
 def retransmit_limit(members: int, factor: int) -> int:

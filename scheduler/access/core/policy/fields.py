@@ -106,7 +106,7 @@ _SAFE_TMPFS_OPTIONS: Final = (
 _SAFE_LOG_OPTIONS: Final = r"max-(size|file)|compress|mode|tag|(labels|env)(-regex)?"
 
 # Who may use a volume, network, config, secret, host name or port by its name is decided for all
-# roles, in `api/writes/core/rules`. Nodes decide which images a tenant may run.
+# roles, in `commands/core/rules`. Nodes decide which images a tenant may run.
 RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.ProjectSpec: _classify(
         "name services networks volumes configs secrets policy gang labels backups"

@@ -2,7 +2,7 @@
 
 Each address belongs to one service in the whole cluster, and is claimed by a store key: of two
 concurrent writes that request it, the second conflicts. A service keeps a static address as long as
-it may roll back to a revision that uses it (`reconcile/limits/addresses.py`).
+it may roll back to a revision that uses it (`reconcile/task_limits.py`).
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ from typing import Final
 
 from dray.cluster.metrics import MetricSpec, Sample
 from dray.model import JOB_KINDS, ServiceKey
-from dray.scheduler.features.volumes.backups.core.status import (
+from dray.scheduler.features.volumes.core.backups.status import (
     describe_protected_volumes,
     describe_targets,
 )

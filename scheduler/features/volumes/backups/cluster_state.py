@@ -16,9 +16,9 @@ from dray.cluster.backup_tags import SnapshotKind, format_tags
 from dray.convert import CHUNK_BYTES_MAX
 from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved
 from dray.scheduler.features.cluster_backups.feature import BACKUP_TIMEOUT_S
-from dray.scheduler.features.volumes.backups.core.catalog import tag_cluster_backup
 from dray.scheduler.features.volumes.backups.operations import BackupOperations
 from dray.scheduler.features.volumes.backups.repositories import OnProgress
+from dray.scheduler.features.volumes.core.backups.catalog import tag_cluster_backup
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.utils.processes import run_and_get_error
 from dray.views import SavedBackup, TransferProgress

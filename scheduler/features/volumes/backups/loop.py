@@ -15,17 +15,17 @@ from dray.errors import DeadlineExceeded, DrayError, ErrorCode
 from dray.model import ONLY_BY_HAND, NodeCondition
 from dray.names import NodeId
 from dray.scheduler.features.volumes.backups.cluster_state import ClusterStateBackups
-from dray.scheduler.features.volumes.backups.core.history import RunSlot, is_due, is_slow, may_start
-from dray.scheduler.features.volumes.backups.core.status import (
+from dray.scheduler.features.volumes.backups.operations import BackupOperations, expire_backups
+from dray.scheduler.features.volumes.core.backups.history import RunSlot, is_due, is_slow, may_start
+from dray.scheduler.features.volumes.core.backups.status import (
     find_status,
     list_missing_target_events,
 )
-from dray.scheduler.features.volumes.backups.core.volumes import (
+from dray.scheduler.features.volumes.core.backups.volumes import (
     PolicyVolume,
     list_policy_volumes,
     list_saved_together,
 )
-from dray.scheduler.features.volumes.backups.operations import BackupOperations, expire_backups
 from dray.scheduler.features.volumes.core.operations import Kind, VolumeBusy, raise_if_failed
 from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.planning.jobs.schedule import Schedule

@@ -21,10 +21,12 @@ from dray.cluster.backup_jobs import (
 from dray.cluster.backup_tags import SnapshotKind, format_tags
 from dray.errors import DrayError, PeerMisbehaved, Unavailable
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
-from dray.scheduler.features.volumes.backups.core import catalog
-from dray.scheduler.features.volumes.backups.core.catalog import find_expired
-from dray.scheduler.features.volumes.backups.core.status import find_status
-from dray.scheduler.features.volumes.backups.core.volumes import (
+from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
+from dray.scheduler.features.volumes.backups.results import ResultStore
+from dray.scheduler.features.volumes.core.backups import catalog
+from dray.scheduler.features.volumes.core.backups.catalog import find_expired
+from dray.scheduler.features.volumes.core.backups.status import find_status
+from dray.scheduler.features.volumes.core.backups.volumes import (
     PolicyVolume,
     describe_unrestored_mounts,
     find_service_task,
@@ -32,8 +34,6 @@ from dray.scheduler.features.volumes.backups.core.volumes import (
     list_policy_volumes,
     require_pin,
 )
-from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
-from dray.scheduler.features.volumes.backups.results import ResultStore
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -13,9 +13,9 @@ from dray.cluster.backup_tags import parse_tags
 from dray.errors import DrayError
 from dray.model import EventKind, EventLevel
 from dray.scheduler.commands.event_commit import commit_with_events
-from dray.scheduler.features.volumes.backups.core.history import record_failure
-from dray.scheduler.features.volumes.backups.core.status import find_status
-from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
+from dray.scheduler.features.volumes.core.backups.history import record_failure
+from dray.scheduler.features.volumes.core.backups.status import find_status
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft

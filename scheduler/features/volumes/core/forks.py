@@ -6,8 +6,8 @@ from dray.cluster.replication import PoolSnapshot
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import VolumeSpec, is_in_engine
 from dray.names import NodeId
-from dray.scheduler.features.volumes.backups.core import restore_plan
-from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
+from dray.scheduler.features.volumes.core import restore_plan
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.scheduler.features.volumes.core.moves import check_placement
 from dray.scheduler.features.volumes.core.promotion import Takeover, promote_volumes
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name

@@ -8,12 +8,12 @@ from typing import Final
 from dray.compose.project.extensions.schedule import expand_shorthand
 from dray.errors import DrayError
 from dray.model import ONLY_BY_HAND
-from dray.scheduler.features.volumes.backups.core.history import is_overdue
-from dray.scheduler.features.volumes.backups.core.status import (
+from dray.scheduler.features.volumes.core.backups.history import is_overdue
+from dray.scheduler.features.volumes.core.backups.status import (
     describe_protected_volumes,
     find_status,
 )
-from dray.scheduler.features.volumes.backups.core.volumes import list_policy_volumes
+from dray.scheduler.features.volumes.core.backups.volumes import list_policy_volumes
 from dray.scheduler.features.volumes.core.operations import Kind, describe
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name

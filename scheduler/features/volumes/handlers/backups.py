@@ -18,10 +18,11 @@ from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.writer import request_id_of
-from dray.scheduler.features.volumes.backups.core import catalog, restore_plan
-from dray.scheduler.features.volumes.backups.core.status import describe_protected_volumes
-from dray.scheduler.features.volumes.backups.core.targets import find_target
-from dray.scheduler.features.volumes.backups.core.volumes import (
+from dray.scheduler.features.volumes.core import restore_plan
+from dray.scheduler.features.volumes.core.backups import catalog
+from dray.scheduler.features.volumes.core.backups.status import describe_protected_volumes
+from dray.scheduler.features.volumes.core.backups.targets import find_target
+from dray.scheduler.features.volumes.core.backups.volumes import (
     PolicyVolume,
     find_policy_volume,
     list_saved_together,

@@ -19,7 +19,7 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.volumes import releases
-from dray.scheduler.features.volumes.backups.core.volumes import find_policy_volume
+from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.forks import check_fork
 from dray.scheduler.features.volumes.core.operations import Kind
 from dray.scheduler.features.volumes.core.releases import draft_data_revert, list_project_groups

@@ -13,8 +13,8 @@ from dray.names import RequestId
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
-from dray.scheduler.features.volumes.backups.core import targets
-from dray.scheduler.features.volumes.backups.core.status import describe_targets
+from dray.scheduler.features.volumes.core.backups import targets
+from dray.scheduler.features.volumes.core.backups.status import describe_targets
 from dray.scheduler.features.volumes.handlers.calls import VolumeHandlers
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot

@@ -10,16 +10,16 @@ from dray.errors import DrayError, FailedPrecondition
 from dray.model import EventKind, EventLevel
 from dray.restic.failures import DAMAGE_TEXT, Failure, has_failure
 from dray.scheduler.features.volumes.attempt import Attempt
-from dray.scheduler.features.volumes.backups.core.catalog import tag_volume_backup
-from dray.scheduler.features.volumes.backups.core.restore_plan import (
+from dray.scheduler.features.volumes.backups.operations import BackupOperations
+from dray.scheduler.features.volumes.core.backups.catalog import tag_volume_backup
+from dray.scheduler.features.volumes.core.backups.status import find_status
+from dray.scheduler.features.volumes.core.backups.targets import find_target
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, find_policy_volume
+from dray.scheduler.features.volumes.core.facts import key_of
+from dray.scheduler.features.volumes.core.restore_plan import (
     build_restored_pin,
     describe_destination,
 )
-from dray.scheduler.features.volumes.backups.core.status import find_status
-from dray.scheduler.features.volumes.backups.core.targets import find_target
-from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume, find_policy_volume
-from dray.scheduler.features.volumes.backups.operations import BackupOperations
-from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.term import PinChange
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.events import EventDraft

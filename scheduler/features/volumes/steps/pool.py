@@ -10,12 +10,12 @@ from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaRepor
 from dray.errors import FailedPrecondition
 from dray.model import EventKind, EventLevel
 from dray.scheduler.features.volumes.attempt import Attempt
-from dray.scheduler.features.volumes.backups.core.restore_plan import describe_destination
-from dray.scheduler.features.volumes.backups.core.volumes import find_policy_volume
+from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.forks import build_fork_pin, find_fork_source
 from dray.scheduler.features.volumes.core.intents import refuse_if_busy
 from dray.scheduler.features.volumes.core.releases import FORK_PREFIX
+from dray.scheduler.features.volumes.core.restore_plan import describe_destination
 from dray.scheduler.features.volumes.core.snapshots import find_in_report
 from dray.scheduler.features.volumes.term import PinChange
 from dray.scheduler.planning.replication.groups import GroupVolume

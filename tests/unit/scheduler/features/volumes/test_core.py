@@ -19,7 +19,6 @@ from dray.model import (
     ServiceExtensions,
     VolumeSpec,
 )
-from dray.scheduler.features.volumes.backups.core.restore_plan import build_restored_pin
 from dray.scheduler.features.volumes.core.health import (
     GroupHealth,
     describe_problem_change,
@@ -28,6 +27,7 @@ from dray.scheduler.features.volumes.core.health import (
 from dray.scheduler.features.volumes.core.holders import choose_holders
 from dray.scheduler.features.volumes.core.leases import choose_witnesses
 from dray.scheduler.features.volumes.core.promotion import choose_takeover
+from dray.scheduler.features.volumes.core.restore_plan import build_restored_pin
 from dray.scheduler.features.volumes.core.snapshots import (
     UNKNOWN_REPLICA_TTL_S,
     find_replica,

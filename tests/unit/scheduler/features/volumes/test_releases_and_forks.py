@@ -10,8 +10,8 @@ from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaReport, Wr
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import NodeCondition, ServiceKey, SlotKey, VolumeSpec
 from dray.scheduler.commands.core import projects
-from dray.scheduler.features.volumes.backups.core.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core import forks, releases
+from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.leases import build_assignments
 from dray.scheduler.features.volumes.core.operations import Kind, begin
 from dray.scheduler.features.volumes.core.promotion import explain_busy

@@ -11,11 +11,11 @@ from dray.errors import FailedPrecondition, InvalidRequest, NotFound, Permission
 from dray.model import JobRun, ServiceKey, SlotKey, VolumeSpec
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.draft import Draft
-from dray.scheduler.features.volumes.backups.core.restore_plan import describe_destination
-from dray.scheduler.features.volumes.backups.core.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core import forks, moves, recovery, releases
+from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.mounts import with_running_operation
 from dray.scheduler.features.volumes.core.operations import Kind, Step, VolumeBusy
+from dray.scheduler.features.volumes.core.restore_plan import describe_destination
 from dray.scheduler.planning.replication.groups import lineage_of, list_groups
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, volume_key

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.scheduler.features.volumes.backups.core.history import RunSlot, is_overdue, may_start
+from dray.scheduler.features.volumes.core.backups.history import RunSlot, is_overdue, may_start
 from dray.scheduler.planning.jobs.schedule import Schedule
 
 BANK = RunSlot("bank", "s3", "n1")

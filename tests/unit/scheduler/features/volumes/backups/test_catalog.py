@@ -13,9 +13,9 @@ from dray.cluster.backup_sizes import describe_shrinkage, is_suspect, select_ref
 from dray.cluster.backup_tags import SnapshotKind, format_tags, parse_tags
 from dray.errors import InvalidRequest, NotFound
 from dray.model import BackupPolicy, ClusterRecord
-from dray.scheduler.features.volumes.backups.core import catalog
-from dray.scheduler.features.volumes.backups.core.history import is_due, record_failure
-from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
+from dray.scheduler.features.volumes.core.backups import catalog
+from dray.scheduler.features.volumes.core.backups.history import is_due, record_failure
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey

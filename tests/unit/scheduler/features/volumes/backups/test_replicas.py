@@ -9,8 +9,8 @@ import pytest
 
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import NodeCondition
-from dray.scheduler.features.volumes.backups.core import restore_plan
-from dray.scheduler.features.volumes.backups.core.volumes import (
+from dray.scheduler.features.volumes.core import restore_plan
+from dray.scheduler.features.volumes.core.backups.volumes import (
     find_policy_volume,
     refuse_if_per_replica,
 )

@@ -15,7 +15,7 @@ from dray.errors import (
     RevisionConflict,
 )
 from dray.model import BackupPolicy, EventKind, EventLevel, ProjectSpec, VolumeSpec
-from dray.scheduler.features.volumes.backups.core import history, status, targets
+from dray.scheduler.features.volumes.core.backups import history, status, targets
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import backup_target_key

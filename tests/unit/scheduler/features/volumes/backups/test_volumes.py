@@ -9,7 +9,8 @@ import pytest
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 from dray.model import Fault, FaultKind, ServiceKey, VolumeSpec
 from dray.scheduler.commands.core import projects
-from dray.scheduler.features.volumes.backups.core import restore_plan, volumes
+from dray.scheduler.features.volumes.core import restore_plan
+from dray.scheduler.features.volumes.core.backups import volumes
 from dray.scheduler.planning.replication.groups import lineage_of
 from dray.scheduler.store.core.records import VolumeCopy
 from dray.scheduler.store.core.snapshot import VolumeKey

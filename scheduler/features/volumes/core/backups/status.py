@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from dray.model import EventKind, EventLevel, ProjectSpec
-from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume, list_policy_volumes
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey

@@ -15,7 +15,7 @@ from dray.cluster.backup_tags import SnapshotKind, format_tags, parse_number, pa
 from dray.errors import InvalidRequest, NotFound
 from dray.model import ClusterRecord
 from dray.restic.selection import select_snapshot
-from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
 from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import Backup, BackupSelection
 

@@ -17,7 +17,7 @@ from dray.errors import (
 from dray.model import StoreRevision
 from dray.restic.location import LocationKind, parse_location
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
-from dray.scheduler.features.volumes.backups.core.volumes import list_policy_volumes
+from dray.scheduler.features.volumes.core.backups.volumes import list_policy_volumes
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.store.core.codec import encode

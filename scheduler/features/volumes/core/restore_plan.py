@@ -17,7 +17,7 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
-from dray.scheduler.features.volumes.backups.core.volumes import PolicyVolume, require_pin
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, require_pin
 from dray.scheduler.features.volumes.core.moves import check_placement, volume_in_use_error
 from dray.scheduler.features.volumes.core.releases import pin_new_lineage
 from dray.scheduler.planning.reconcile.data.copies import (
