@@ -15,6 +15,7 @@ from dray.convert import ERROR_DETAIL_KEY
 from dray.errors import Unavailable
 from dray.names import id_bytes
 from dray.scheduler.api.service import SERVICE_NAME
+from dray.scheduler.features.projects import large_projects
 from dray.tls import client_channel
 from tests.builders import a_service, an_id
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
@@ -137,3 +138,15 @@ async def test_a_store_that_is_away_because_its_disk_is_full() -> None:
         with pytest.raises(Unavailable, match="disk full on n9: ") as refused:
             await client.apply_project(project_of(a_service()))
         assert "cannot be reached" in refused.value.message
+
+
+async def test_a_stalled_upload_of_a_project_is_ended(monkeypatch) -> None:
+    """The scheduler does not wait for the rest of it before it refuses."""
+    monkeypatch.setattr(large_projects, "UPLOAD_TIMEOUT_S", 0.5)
+    async with cluster() as made, client_channel(made.first.address, None) as channel:
+        call = channel.stream_stream(f"/{SERVICE_NAME}/ApplyLargeProject")()
+        request = cluster_pb2.ApplyLargeProjectRequest()
+        request.open.project.name = "shop"
+        await call.write(request.SerializeToString())
+        assert await call.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        assert "nothing was changed" in await call.details()
