@@ -33,7 +33,7 @@ print(is_any_still_unbridged([seen]), is_any_still_unbridged([]))
 """
 
 HAIRPINS = """
-from dray.node.network.linux.hairpins import HairpinModeTracker
+from dray.node.network.linux.bridge_ports import HairpinModeTracker
 
 def add(name):
     ip(f"link add {name} type veth peer name {name}-end")
@@ -60,7 +60,7 @@ print(modes())
 
 # Filters as an earlier daemon attached them, by their priority, each beside one of somebody else's.
 FORMER_BPF = """
-from dray.node.network.linux.legacy_bpf import detach_legacy_bpf
+from dray.node.network.linux.bridge_ports import detach_legacy_bpf
 
 LET_PASS = "1,6 0 0 4294967295,"
 
@@ -90,8 +90,8 @@ print(*filters())
 # A tool that does what firewalld's does for nftables, and says how it was called.
 FIREWALLD = """
 import os
-from dray.node.network.linux.firewalld import add_tunnel_to_trusted_zone
-from dray.node.network.linux.firewalld import remove_tunnel_from_trusted_zone
+from dray.node.network.linux.kernel import add_tunnel_to_trusted_zone
+from dray.node.network.linux.kernel import remove_tunnel_from_trusted_zone
 
 TOOL = '''#!/bin/sh
 echo "$@" >&2
