@@ -12,6 +12,7 @@ import enum
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
+from dray.cluster.simple_keys import SIMPLE_KEYS
 from dray.model import (
     GLOBAL_KINDS,
     GPU_MILLIS_WHOLE,
@@ -45,7 +46,6 @@ from dray.model import (
     UpdatePolicy,
     VolumeSpec,
 )
-from dray.model.container import SIMPLE_KEYS
 from dray.units import format_bytes, format_cpus, format_duration
 
 _Config: TypeAlias = dict[str, Any]

@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final
 
+from dray.cluster.simple_keys import SIMPLE_KEYS
 from dray.compose.changes.effects import TaskImpact, find_change_rule
 from dray.images import abbreviate_digests
 from dray.model import (
@@ -31,7 +32,6 @@ from dray.model import (
     ServiceSpec,
     VolumeSpec,
 )
-from dray.model.container import SIMPLE_KEYS
 from dray.units import format_bytes, format_cpus, format_duration
 
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change

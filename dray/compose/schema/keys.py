@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.simple_keys import SIMPLE_KEYS, SimpleKey, ValueKind
 from dray.compose.schema.value_types import (
     ValueType,
     list_of,
@@ -23,7 +24,6 @@ from dray.compose.schema.value_types import (
     union_of,
     with_doc_note,
 )
-from dray.model.container import SIMPLE_KEYS, KeyKind, SimpleKey
 
 __all__ = [
     "COMPOSE_FILE_TYPE",
@@ -453,7 +453,7 @@ _PROVIDER = record(
     "type",
 )
 
-_TYPE_BY_KIND: Final[Mapping[KeyKind, ValueType]] = {
+_TYPE_BY_KIND: Final[Mapping[ValueKind, ValueType]] = {
     "text": _STRING,
     "signal": _STRING,
     "flag": _INTERPOLATED_BOOL,

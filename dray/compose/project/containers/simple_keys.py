@@ -6,8 +6,8 @@ import re
 from decimal import Decimal
 from typing import Any, Final, assert_never
 
+from dray.cluster.simple_keys import SIMPLE_KEYS, SimpleKey
 from dray.compose.project.reader import ConfigCursor
-from dray.model.container import SIMPLE_KEYS, SimpleKey
 
 _SIGNAL_PATTERN: Final = re.compile(r"(SIG)?[A-Z][A-Z0-9+-]{1,15}|[1-9][0-9]?")
 _MICROSECONDS_PER_S: Final = 1_000_000

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final, TypeAlias, assert_never
 
+from dray.cluster.simple_keys import SIMPLE_KEYS
 from dray.model import (
     BindOptions,
     BlkioDeviceRate,
@@ -28,7 +29,6 @@ from dray.model import (
     SlotKey,
     StringMap,
 )
-from dray.model.container import SIMPLE_KEYS
 from dray.names import ClusterId, TaskId
 from dray.node.runtime.interface import (
     ContainerIdentity,
