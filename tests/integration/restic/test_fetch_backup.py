@@ -1,6 +1,7 @@
 """Tests how `dray restore --from` finds a cluster's backup in a real repository."""
 
 import argparse
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -33,7 +34,7 @@ def test_the_newest_backup_is_fetched_unless_clusters_share_the_target(tmp_path,
         restore.add_arguments(parser)
         flags += ("--from", f"node://lost{target}", "--address", "192.0.2.1")
         args = parser.parse_args([*flags, f"--passphrase-file={tmp_path}/passphrase"])
-        restore.run(args, SimpleNamespace(out=None, warn=print))
+        restore.run(args, SimpleNamespace(out=None, warn=print, unix_s=time.time))
         return restored.pop()
 
     monkeypatch.setattr("dray.host.store.restore.restore_backup", record)

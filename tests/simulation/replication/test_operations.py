@@ -11,9 +11,9 @@ import itertools
 
 import pytest
 
-from dray.scheduler.features.volumes.core import facts, promotion
+from dray.scheduler.features.volumes.core import facts
 from dray.scheduler.features.volumes.core.operations import STEPS, Kind, Step
-from dray.scheduler.features.volumes.steps import transfers
+from dray.scheduler.features.volumes.steps import replicas, transfers
 from tests.simulation.replication import operations
 from tests.simulation.replication.operations import FAULTS, SCENARIOS, AppliedWorld
 from tests.simulation.replication.world import run_story
@@ -103,7 +103,7 @@ def test_a_move_ends_if_its_services_are_tied_to_their_node_meanwhile(monkeypatc
     async def story(world):
         def on_step(operation):
             if operation.step == Step.SEND_LAST:
-                monkeypatch.setattr(promotion, "explain_immovable", lambda _: "a bind mount")
+                monkeypatch.setattr(replicas, "explain_immovable", lambda _: "a bind mount")
 
         await world.prepare()
         leader, home, world.checker.on_step = world.leaders[-1], world.checker.home, on_step
