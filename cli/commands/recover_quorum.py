@@ -40,7 +40,12 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     def confirm(others: str) -> bool:
         lost.append(others)
         question = f"Continue without {others}? Make sure that they are switched off."
-        return args.yes or ask_yes_no(context, question)
+        if not (args.yes or ask_yes_no(context, question)):
+            raise FailedPrecondition(
+                "the recovery was declined, so the cluster still has no quorum",
+                hint=f"start {others}, or run `dray recover-quorum` again",
+            )
+        return True
 
     layout = HostLayout()
     steps = HostReaddresser(layout, detect_service_manager(layout), context.warn, confirm)
