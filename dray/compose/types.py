@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias
 
 from dray.model import ProjectSpec, StringMap
@@ -93,6 +93,8 @@ class LoadRequest:
         allow_ignored: Load although some keys have no effect here; they are listed in
             `Loaded.ignored`.
         secret_scope: What is decrypted or fetched.
+        applied_variables: The `COMPOSE_*` variables that the caller has applied itself.
+        warnings: Warnings about the choice of the files; they are passed on to `Loaded.warnings`.
     """
 
     files: tuple[str, ...]
@@ -105,6 +107,8 @@ class LoadRequest:
     interpolate: bool = True
     allow_ignored: bool = False
     secret_scope: SecretScope = SecretScope.ALL
+    applied_variables: frozenset[str] = frozenset()
+    warnings: tuple[Problem, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -171,13 +175,14 @@ class Loaded:
         refusals: Unsupported settings, which make `dray up` refuse. With
             `LoadRequest.allow_ignored` only those remain that cannot be ignored.
         ignored: What has no effect here, with the reason.
-        warnings: Variables that were not set and were replaced by nothing.
+        warnings: Unset or ignored variables, and misspelled extensions.
         used_files: Every file that was read.
         local_sources: Absolute sources of the bind mounts that were written relative to this host:
             as a relative path, or with `~`, `$HOME` or `$PWD`.
         resolved_secrets: Keys of the secrets that were decrypted or came from a command.
         has_encrypted_variables: Whether an env file was encrypted.
         declared_services: All services of the files, also those of inactive profiles.
+        compose_variables: The `COMPOSE_*` variables, also those of env files.
     """
 
     project: ProjectSpec
@@ -191,6 +196,7 @@ class Loaded:
     resolved_secrets: frozenset[str] = frozenset()
     has_encrypted_variables: bool = False
     declared_services: frozenset[str] = frozenset()
+    compose_variables: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     def list_orphans(self, deployed: ProjectSpec | None) -> tuple[str, ...]:
         """Return the services of the deployed project that the files do not have."""

@@ -58,6 +58,7 @@ PORT_MAX: Final = 65_535
 _STATES_WITH_CONTAINER: Final = frozenset(
     {SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING}
 )
+_EXITED_STATES: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
 _COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to the whole command
 
 
@@ -178,7 +179,7 @@ class ContainerHandlers(RelayHandlers):
 
     def _resolve_copy_source(self, request: Any) -> tuple[NodeId, OpenRelay]:
         """Return the relay that reads what a request's `options` name, if its caller may."""
-        node_id, options = self._resolve_copy(request.options)
+        node_id, options = self._resolve_copy(request.options, with_exited=True)
         self._check_access(request, options)
         return node_id, OpenRelay(copy_from=options)
 
@@ -204,7 +205,9 @@ class ContainerHandlers(RelayHandlers):
         if record := snapshot.service_revision(task.slot.service_key, task.service_revision):
             check_may_enter(snapshot, record, parse_user_name(opened.header.caller))
 
-    def _resolve_copy(self, message: Any) -> tuple[NodeId, CopyOptions]:
+    def _resolve_copy(
+        self, message: Any, *, with_exited: bool = False
+    ) -> tuple[NodeId, CopyOptions]:
         """Return the node for a copy, and its options with the task or volume resolved.
 
         Raises:
@@ -226,7 +229,7 @@ class ContainerHandlers(RelayHandlers):
             resolved = dataclasses.replace(volume, made=made)
             node_id = find_node(snapshot, volume.node).node_id
             return node_id, dataclasses.replace(options, volume=resolved)
-        assigned = self._resolve_running_task(options.target)
+        assigned = self._resolve_running_task(options.target, with_exited=with_exited)
         return assigned.node_id, dataclasses.replace(
             options, target=TaskTarget(assigned.task.task_id)
         )
@@ -241,8 +244,10 @@ class ContainerHandlers(RelayHandlers):
     def _check_access(self, request: Any, target: ExecStart | CopyOptions | PortTarget) -> None:
         _check_tenant_access(self._states.current(), self._find_tenant(request), target)
 
-    def _resolve_running_task(self, target: TaskTarget) -> AssignedTask:
-        """Return the running task that a target names.
+    def _resolve_running_task(
+        self, target: TaskTarget, *, with_exited: bool = False
+    ) -> AssignedTask:
+        """Return the running task that a target names; with `with_exited`, else one that exited.
 
         Raises:
             NotFound: There is none.
@@ -256,10 +261,12 @@ class ContainerHandlers(RelayHandlers):
             _check_running(state, assigned, f"task {target.task_id}")
             return assigned
         find_service(state.snapshot, target.project, target.service)
-        return _running_task_of_slot(state, target)
+        return _running_task_of_slot(state, target, with_exited=with_exited)
 
 
-def _running_task_of_slot(state: ClusterState, target: TaskTarget) -> AssignedTask:
+def _running_task_of_slot(
+    state: ClusterState, target: TaskTarget, *, with_exited: bool
+) -> AssignedTask:
     """Return the running task of a slot, or of the lowest one that has one."""
     name = f"{target.project}/{target.service}"
     wanted = f"{name}.{target.slot}" if target.slot else name
@@ -272,6 +279,10 @@ def _running_task_of_slot(state: ClusterState, target: TaskTarget) -> AssignedTa
     ]
     for held in tasks:
         if state.task_view(held).state in _STATES_WITH_CONTAINER:
+            return held
+    for held in tasks if with_exited else ():
+        task = state.task_view(held)
+        if task.state in _EXITED_STATES and task.observed and task.observed.container_id:
             return held
     if tasks:
         _check_running(state, tasks[0], wanted)

@@ -208,8 +208,9 @@ async def test_a_removal_says_what_it_waits_for() -> None:
         assert err.startswith("project shop: 2 containers still stopping\n")
 
 
-async def test_where_ports_are_published() -> None:
+async def test_where_ports_are_published(monkeypatch: pytest.MonkeyPatch) -> None:
     """As `docker compose port` and `docker port` print it."""
+    monkeypatch.setattr("dray.cli.commands.port.START_TIMEOUT_S", 0.0)
     ports = (
         a_port(80, 8080),
         replace(a_port(53, 5353), protocol=PortProtocol.UDP, host_ip="::1"),

@@ -101,9 +101,9 @@ def test_no_verb_shows_the_help(capsys: Capture) -> None:
 @pytest.mark.parametrize(
     "arguments",
     [
-        ["--ansi", "never", "up"],
+        ["--parallel", "1", "up"],
         ["up", "-d", "--no-start"],
-        ["exec", "-d", "web", "ls"],
+        ["--dry-run", "exec", "web", "ls"],
         ["up", "--scale", "web"],
         ["versio"],
         ["star"],

@@ -63,7 +63,7 @@ COMMANDS: Final = (
     (("authority", "replace", "--force"), ExitCode.USAGE),
     (("user", "set", "eve"), ExitCode.USAGE),
     (("context", "use", "nowhere"), ExitCode.USAGE),
-    (("cp", "shop/web:/etc/hosts", "-"), ExitCode.USAGE),
+    (("exec", "--index", "-1", "shop/web", "ls"), ExitCode.USAGE),
 )
 
 
