@@ -12,6 +12,36 @@
 
 # --- other commands, flags and variables ---
 
+listings-describe-the-cluster:
+  compose: "`ps`, `images` and `top` list one project's containers, images and processes"
+  dray: lists the cluster's tasks, images and resource usage, with its own columns and JSON keys (also in `ls`); replicas are named `web.1`
+  reason: they show nodes, and existing scripts read this JSON
+  says: unlike `docker compose`
+
+events-end:
+  compose: "`events` streams the engine's events"
+  dray: lists the cluster's past events, and streams with `--follow`
+  reason: existing scripts expect it to end
+  says: --follow waits
+
+logs-outlive-containers:
+  compose: "`logs` loses the lines of a replaced container"
+  dray: shows them too
+  reason: they explain a rollback or a failover
+  says: includes replaced containers
+
+some-variables-have-no-effect:
+  compose: reads `COMPOSE_DISABLE_ENV_FILE`, `COMPOSE_COMPATIBILITY`, `COMPOSE_PARALLEL_LIMIT` and others
+  dray: "[warns about them](#compose-variables)"
+  reason: they would change deployed projects, or mean nothing on a cluster
+  says: "COMPOSE_\\w+: has no effect"
+
+ambiguous-files:
+  compose: prefers `compose.override.yml` to `.yaml`; with `-f - -f DIR/FILE`, DIR is the project directory
+  dray: prefers `.yaml` and the working directory, with a warning
+  reason: another choice would change deployed projects
+  says: is used, and not|the project directory is
+
 
 # --- names, and what a container sees ---
 
