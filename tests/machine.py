@@ -104,7 +104,8 @@ def mounts() -> set[Thing]:
     return {
         Thing("mount", f"{number}:{point}", point)
         for number, point in _mount_points()
-        if not point.startswith(NAMED_NAMESPACES)
+        # `ip netns` mounts their directory on itself at its first use, for good.
+        if not f"{point}/".startswith(NAMED_NAMESPACES)
     }
 
 

@@ -63,8 +63,6 @@ FAULT_LINE: Final = 6  # of the test function
 @contextlib.contextmanager
 def cleaned(folder: Path) -> Iterator[None]:
     """Remove afterwards what the faulty tests leave on the machine itself."""
-    named = Path("/run/netns")  # which `ip netns` mounts on itself when it is used first
-    had_named = named.exists()
     try:
         yield
     finally:
@@ -76,9 +74,6 @@ def cleaned(folder: Path) -> Iterator[None]:
             ["rmdir", str(CGROUP)],
         ):
             subprocess.run(command, check=False, capture_output=True)
-        if not had_named and named.exists():
-            subprocess.run(["umount", str(named)], check=False)
-            named.rmdir()
 
 
 @pytest.fixture
