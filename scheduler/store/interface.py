@@ -224,6 +224,10 @@ class Compacted(DrayError):
     code = ErrorCode.OUT_OF_RANGE
 
 
+class Restored(Compacted):
+    """The store's history is not the one that a watch has seen: it was restored from a backup."""
+
+
 class LeaseLost(DrayError):
     """The lease does not exist: it expired or was revoked, and its keys are gone."""
 

@@ -9,6 +9,7 @@ nothing while nothing has changed. Leader and API read the same copy.
 - A value that cannot be read is left out (`Snapshot.damaged`) and logged once.
 - A caller whose response has a revision below the copy's calls `check_for_restore`: the store was
   restored to an older state, and the copy is discarded at once.
+- Restores are counted, since new writes can make up for the lost revisions before the next listing.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ from dray.retry import Backoff
 from dray.scheduler.store.core.keys import KEY_ROOT, MIGRATED_MARKER_KEY, KeyKind, ParsedKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.tables import DecodedChange, StoreTables, decode_change
-from dray.scheduler.store.interface import Change, Compacted, RevisionChanges, Store
+from dray.scheduler.store.interface import Change, Compacted, Restored, RevisionChanges, Store
 
 NO_CLUSTER_HINT: Final = (
     "create it with `dray init`, once, with the same --etcd; if that was done, the "
@@ -60,6 +61,7 @@ class StoreCache:
         self._revision = StoreRevision(0)
         self._change_event = asyncio.Event()
         self._restore_detected = asyncio.Event()
+        self.restore_count = 0
         self._expected_assignments: dict[str, tuple[bytes, Assignment]] = {}
         self._logged_damage_revisions: dict[str, StoreRevision] = {}
 
@@ -89,6 +91,10 @@ class StoreCache:
         while self._revision == after or not self._revision:
             await self._change_event.wait()
         return self.snapshot
+
+    async def wait_update(self) -> None:
+        """Wait until the copy is changed, replaced or discarded."""
+        await self._change_event.wait()
 
     async def sleep_until_next_poll(
         self, seen: StoreRevision, clock: Clock, least_s: float, most_s: float
@@ -155,6 +161,8 @@ class StoreCache:
                 reason=f"{before} was seen before",
                 hint="etcd was restored from a backup",
             )
+            if before <= self._revision:  # otherwise the copy is already of the restored store
+                self.restore_count += 1
             self._publish_tables(StoreTables(), StoreRevision(0))
             self._restore_detected.set()
 
@@ -173,6 +181,8 @@ class StoreCache:
                 failures = 0
                 await self._watch_until_restore(revision)
             except Compacted as error:
+                if isinstance(error, Restored):
+                    self.restore_count += 1
                 self._log.warning("reloading the store cache", error=str(error))
             except (Unavailable, DeadlineExceeded) as error:
                 failures += 1

@@ -36,6 +36,7 @@ from dray.scheduler.store.interface import (
     ListResult,
     Operation,
     Put,
+    Restored,
     RevisionChanges,
     StoreMember,
     StoreStatus,
@@ -124,7 +125,7 @@ class MemoryData:
     def restore(self, backup: MemoryBackup) -> None:
         """Restore a backup: newer values and all history are gone, leases start again.
 
-        Watches that have seen more than the backup end with `Compacted`.
+        Watches that have seen more than the backup end with `Restored`.
         """
         now_s = self._now()
         self._items = {item.key: item for item in backup.items}
@@ -473,7 +474,7 @@ class _MemoryWatch(AsyncIterator[RevisionChanges]):
                 f"{data.compacted}"
             )
         if self._is_ahead or self._after > data.revision:
-            raise Compacted(
+            raise Restored(
                 f"the store is at revision {data.revision}, before {self._after} which was seen: "
                 "it was restored from a backup"
             )

@@ -292,13 +292,18 @@ class Election:
 
     async def _watch_store(self) -> None:
         """Report every change of the mirror to the state machine."""
-        revision = StoreRevision(0)
+        mirror = self._mirror
+        generation, restore_count = 0, mirror.restore_count
         while True:
-            snapshot = await self._mirror.wait_changed(revision)
-            revision = snapshot.revision
-            self._events.put_nowait(
-                StoreObserved(snapshot.leader, snapshot.cluster.generation, revision)
-            )
+            if generation and restore_count != mirror.restore_count:
+                # The revision went back, even if the next listing no longer shows it.
+                self._events.put_nowait(StoreObserved(None, generation, StoreRevision(0)))
+            restore_count = mirror.restore_count
+            if mirror.revision:
+                snapshot = mirror.snapshot
+                generation = snapshot.cluster.generation
+                self._events.put_nowait(StoreObserved(snapshot.leader, generation, mirror.revision))
+            await mirror.wait_update()
 
     async def _save_position_periodically(self) -> None:
         """Save the last seen revision of the store regularly."""
@@ -345,7 +350,9 @@ class Election:
             READ_FORMAT_VERSION,
         )
         put = Put(scheduler_key(candidate.scheduler_id), encode(record), lease)
-        await self._store.commit(Txn((), (put,)))
+        before = self._mirror.revision
+        outcome = await self._store.commit(Txn((), (put,)))
+        self._mirror.check_for_restore(outcome.revision, before)
 
     async def _renew_lease(self, lease: LeaseId) -> None:
         sent_at_s = self._clock.monotonic_s()

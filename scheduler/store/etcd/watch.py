@@ -11,7 +11,7 @@ Three properties of etcd's watches need care:
   and does not tell a watch that starts there (seen with 3.4.23).
 - A watch that starts at a future revision waits silently, also after a restore from a backup. When
   a server is behind `_delivered_revision`, a linearizable read distinguishes a lagging server from
-  a restored store.
+  a restored store. One that has caught up by new writes shows other changes at that revision.
 - Large responses are fragmented, which may split a revision. A revision's changes are held back
   until they are known to be complete.
 """
@@ -38,7 +38,7 @@ from dray.scheduler.store.etcd.calls import (
 )
 from dray.scheduler.store.etcd.messages import build_watch_request, to_change
 from dray.scheduler.store.etcdpb import etcd_pb2 as pb
-from dray.scheduler.store.interface import Change, Compacted, RevisionChanges
+from dray.scheduler.store.interface import Change, Compacted, Restored, RevisionChanges
 
 WATCH_METHOD: Final[EtcdMethod[pb.WatchRequest, pb.WatchResponse]] = EtcdMethod(
     "/etcdserverpb.Watch/Watch", pb.WatchResponse
@@ -71,6 +71,7 @@ class EtcdWatch(AsyncIterator[RevisionChanges]):
         self._read_store_revision = store_revision
         self._prefix = prefix
         self._delivered_revision = int(after)
+        self._last_delivered: RevisionChanges | None = None
         self._endpoint: EtcdEndpoint | None = None
         self._call: _WatchCall | None = None
         self._ready_changes: deque[RevisionChanges] = deque()
@@ -99,7 +100,7 @@ class EtcdWatch(AsyncIterator[RevisionChanges]):
         finally:
             self._is_being_read = False
         changes = self._ready_changes.popleft()
-        self._delivered_revision = changes.revision
+        self._delivered_revision, self._last_delivered = changes.revision, changes
         return changes
 
     @property
@@ -171,7 +172,7 @@ class EtcdWatch(AsyncIterator[RevisionChanges]):
         except (DeadlineExceeded, Unavailable) as err:
             raise OutcomeUnknown(str(err)) from err
         if revision < self._delivered_revision:
-            raise Compacted(
+            raise Restored(
                 f"the store is at revision {revision}, but {self._delivered_revision} was seen "
                 "before: it was restored from a backup",
                 hint=_RELIST_HINT,
@@ -225,6 +226,12 @@ class EtcdWatch(AsyncIterator[RevisionChanges]):
 
     def _buffer_event(self, event: pb.Event) -> None:
         revision = event.kv.mod_revision
+        last = self._last_delivered
+        if last is not None and revision == last.revision and to_change(event) not in last.changes:
+            raise Restored(
+                f"revision {revision} of the store has changed: it was restored from a backup",
+                hint=_RELIST_HINT,
+            )
         if revision <= self._last_buffered_revision():
             return
         if revision != self._partial_revision:

@@ -435,6 +435,25 @@ async def test_restored_store_is_noticed(etcd1: EtcdCluster, tmp_path: Path) -> 
         assert listing.revision < last
 
 
+async def test_restored_store_that_has_caught_up_is_noticed(
+    etcd1: EtcdCluster, tmp_path: Path
+) -> None:
+    """New writes reach the lost revision before the watch reconnects."""
+    prefix = new_prefix()
+    async with client(etcd1) as store:
+        kept = await put(store, f"{prefix}kept")
+        await away(etcd1.snapshot_save, tmp_path / "snapshot")
+        async with store.watch(prefix, after=kept) as watch:
+            lost = await put(store, f"{prefix}lost")
+            assert (await _next(watch)).revision == lost
+            await away(etcd1.snapshot_restore, tmp_path / "snapshot")
+            async with client(etcd1) as other:
+                assert await put(other, f"{prefix}new") == lost
+            async with asyncio.timeout(SOON_S):
+                with pytest.raises(Compacted, match="restored"):
+                    await _next(watch)
+
+
 async def test_compaction_while_nobody_reads_is_said(etcd1: EtcdCluster) -> None:
     """A reader that gave up its stream and comes back too late is told, not fed a gap."""
     prefix = new_prefix()

@@ -27,6 +27,7 @@ from dray.scheduler.store.interface import Committed, Conflict, LeaseLost, Put, 
 from dray.scheduler.store.mirror import StoreCache
 from tests.builders import CLUSTER_ID, CountingIds, an_id
 from tests.fakes.store import CommitFault, MemoryData, MemoryStore
+from tests.lab.wait import until
 
 DEADLINE_S = 10.0
 CLOCK = SystemClock()
@@ -314,3 +315,20 @@ async def test_a_scheduler_that_hangs_does_not_lead_for_ever(
                 break
             await asyncio.sleep(0.01)
         assert keeper.pop_last_renewal() is None
+
+
+@pytest.mark.parametrize("new_writes", [0, 1, 5])
+async def test_a_restore_ends_the_term_although_the_revision_has_caught_up(
+    member: Member, data: MemoryData, new_writes: int
+) -> None:
+    """Writes between the restore and the next listing do not hide that a change was lost."""
+    write = Txn((), (Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID))),))
+    async with member.running():
+        await member.terms.get()
+        backup = data.backup()
+        await member.mirror.wait_revision(data.commit(write).revision)
+        data.restore(backup)
+        for _ in range(new_writes):
+            data.commit(write)
+        await until(lambda: "restored" in member.election.ineligible_reason)
+        assert not member.leading
