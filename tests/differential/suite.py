@@ -62,12 +62,19 @@ def run_all(function, program, scenarios):
 
 
 def check_scenario(program, scenario):
-    """Run a scenario with dray, and return a report of its faults; empty if there are none."""
+    """Run a scenario, and return a report of its faults; empty if there are none."""
     expected = load_recording(scenario)
     assert expected is not None, f"run `python -m tests.differential {scenario.name}` to record it"
     actual, outputs = run_scenario(program, scenario, expected)
     faults = find_faults(scenario, expected, actual, outputs, load_differences())
     return "\n".join([*faults, format_transcript(scenario, outputs)]) if faults else ""
+
+
+def assert_no_faults(program, scenarios):
+    """Check all scenarios, and fail with the report of each that has faults."""
+    results = run_all(check_scenario, program, scenarios)
+    reports = [f"{scenario.name}\n{report}" for scenario, report in results if report]
+    assert not reports, "\n".join(reports)
 
 
 def format_transcript(scenario, outputs):
