@@ -70,6 +70,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "revert": "roll back a service, or a project's last deployment",
         "promote": "continue a canary or blue-green update now",
         "run": "run a job now, or a command in a new container",
+        "wait": "wait until containers exit, and return their exit code",
         "jobs": "list jobs, with their last and next runs",
         "ingress": "route host names to services, with HTTPS certificates",
     },

@@ -70,13 +70,11 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "unpause": "`dray start SERVICE` starts what was stopped",
     "update": "change the Compose file, then `dray up`",
     "volumes": "`dray volume ls`",
-    "wait": "`dray up` waits for jobs; `dray logs -f SERVICE` exits with the job",
 }
 
 _GRACE_PERIOD_HINT: Final = (
     "`stop_grace_period` in the file sets how long a container may take to stop"
 )
-_FOLLOW_LOGS_HINT: Final = "`dray logs -f` shows the output of services"
 _RUN_PORTS_HINT: Final = "`dray run` publishes no ports; `dray port` shows those of services"
 _DIGESTS_HINT: Final = "`dray up` pins tags to digests; `dray config --deployed` shows them"
 _RESOLVED_CONFIG_HINT: Final = "the file is printed as it is deployed; see also --no-interpolate"
@@ -136,11 +134,11 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "stop": {"-t": _GRACE_PERIOD_HINT},
     "up": {
-        "--attach": _FOLLOW_LOGS_HINT,
-        "--no-recreate": "tasks that have not changed stay as they are",
+        "--menu": "`dray up` has no menu; `dray ui` is interactive",
         "--no-start": "`--scale SERVICE=0` keeps a service without containers",
         "-t": _GRACE_PERIOD_HINT,
     },
+    "watch": {"--prune": "`dray system prune` removes unused images"},
 }
 
 

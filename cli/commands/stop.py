@@ -29,12 +29,13 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     project, names = parse_services(args.services, args, context)
-    return asyncio.run(_stop_services(args, context, project, names))
+    return asyncio.run(stop_services(args, context, project, names))
 
 
-async def _stop_services(
+async def stop_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str]
 ) -> ExitCode:
+    """Stop some services of a project, or all, and wait as `args` says."""
     from dray.cli.connection import open_client
     from dray.cli.wait.converged import report_changes_and_wait
     from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop

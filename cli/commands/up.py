@@ -1,13 +1,19 @@
-"""Deploy a project, or update it from its Compose file, and wait until it runs."""
+"""Deploy a project, or update it from its Compose file, and wait until it runs.
+
+Flags that follow the logs keep it in the foreground until the containers exit. Services that have
+exited then run again, and Ctrl-C stops the services.
+"""
 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import sys
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
+from dray.cli.attached.flags import add_attach_flags, check_attach_flags
 from dray.cli.command_line.arguments import (
     add_compose_flags,
     add_format_flag,
@@ -18,10 +24,12 @@ from dray.cli.command_line.arguments import (
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.errors import InvalidCompose
+from dray.errors import DrayError, InvalidCompose
 
 if TYPE_CHECKING:
     from dray.cli.watching.core import WatchRule
+    from dray.client import Client
+    from dray.compose import Loaded
     from dray.deploy.deployment import Deployment
     from dray.model import ProjectSpec
     from dray.views import ApplyProjectResponse
@@ -31,7 +39,10 @@ EXAMPLES = {
     "dray up": "deploy compose.yaml of this directory, and wait until it runs",
     "dray up --dry-run": "preview the changes",
     "dray up -f compose.yaml -f prod.yaml --pull always": "merge two files; re-resolve tags",
+    "dray up --exit-code-from tests": "run the tests, stop the rest, and return their exit code",
 }
+
+WAIT_TIMEOUT_S_MAX = 7 * 86_400.0  # for `--wait-timeout 0`, which has no limit in Compose
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -72,28 +83,33 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--remove-orphans", action="store_true", help="remove services that are not in the file"
     )
-    parser.add_argument(
-        "--force-recreate",
-        action="store_true",
-        help="replace all tasks, even those that have not changed",
-    )
+    for flag, text in (
+        ("--force-recreate", "replace the tasks of the named services, or of all, even unchanged"),
+        ("--always-recreate-deps", "replace the tasks of the named services' dependencies"),
+        ("--no-recreate", "only create and scale services; deployed ones keep their settings"),
+        ("--quiet-build", "hide the output of builds, unless they fail"),
+    ):
+        parser.add_argument(flag, action="store_true", help=text)
     parser.add_argument(
         "-w",
         "--watch",
         action="store_true",
         help="keep running, and apply file changes as `develop.watch` says, until Ctrl-C",
     )
+    add_attach_flags(parser)
+    _add_reporting_flags(parser)
+
+
+def _add_reporting_flags(parser: argparse.ArgumentParser) -> None:
     add_wait_flags(parser)
     parser.add_argument(
         "--wait", action="store_true", help="wait until the services run, even with -d"
     )
     parser.add_argument(
         "--wait-timeout",
-        dest="timeout",
         type=parse_duration_s,
-        default=argparse.SUPPRESS,
         metavar="DURATION",
-        help="the same as --timeout",
+        help="as --timeout, but 0 is a week; in the foreground it limits only the start",
     )
     parser.add_argument(
         "-y",
@@ -109,6 +125,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace, context: Context) -> int:
     """Deploy the project, and follow its files if that is asked for."""
     _normalize_pull_flag(args)
+    args.is_attached = check_attach_flags(args)
+    if args.wait_timeout is not None:
+        args.timeout = args.wait_timeout or WAIT_TIMEOUT_S_MAX
     if not args.watch:
         return _deploy(args, context)
     from dray.cli.watching.loop import watch_files
@@ -173,6 +192,9 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         remove_orphans=args.remove_orphans,
         force_recreate=args.force_recreate,
         timeout_s=args.timeout,
+        recreate_deps=args.always_recreate_deps,
+        no_recreate=args.no_recreate,
+        quiet_build=args.quiet_build,
     )
     environment = dict(context.settings.environment)
     try:
@@ -188,6 +210,8 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
     if source_change and not _confirm_source_change(args, context, source_change):
         context.warn("nothing was changed; `-p NAME` deploys the files as another project")
         return ExitCode.REFUSED
+    if deployment.loaded.declared_services and not deployment.loaded.project.services:
+        context.warn("warning: no service is selected: all have profiles; add --profile NAME")
     deployment.build_images()
     return asyncio.run(_apply(args, context, deployment))
 
@@ -212,7 +236,7 @@ def _confirm_source_change(args: argparse.Namespace, context: Context, change: s
     return args.yes or args.dry_run or not is_terminal or ask_yes_no(context, "Replace it?")
 
 
-async def _apply(args: argparse.Namespace, context: Context, deployment: Deployment) -> ExitCode:
+async def _apply(args: argparse.Namespace, context: Context, deployment: Deployment) -> int:
     """Apply a project, or a part of it, and wait for it."""
     from dray.cli.connection import open_client
 
@@ -223,14 +247,26 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
             from dray.cli import ingress_on_demand
 
             needs_proxies = await ingress_on_demand.is_awaiting_host_name(client)
-        reply = await deployment.apply(client, expects_proxies=needs_proxies)
+        foreground = None
+        if args.is_attached:
+            from dray.cli.attached.foreground import Foreground
+
+            foreground = Foreground(client, context, args, deployment.loaded)
+        rerun = await foreground.prepare() if foreground else ()
+        reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=rerun)
         # Imported only now, so that the deployment does not wait for the reporting code.
-        from dray.cli.views.changes import ChangesView
+        from dray.cli.views.changes import ChangesView, change_lines
         from dray.cli.wait.converged import report_changes_and_wait
 
         if args.dry_run:
             return _print_dry_run_plan(context, project, reply)
         proxies = await ingress_on_demand.start_proxies(client, context) if needs_proxies else None
+        if foreground:
+            context.err.writelines(
+                f"{line}\n" for line in change_lines(project.name, reply.services)
+            )
+            return await foreground.follow(reply.services)
+        await _warn_about_completed_services(client, context, deployment.loaded, reply)
         view = ChangesView(project.name, reply.revision, reply.services)
         status = await report_changes_and_wait(client, context, args, project.name, view)
         if status is not ExitCode.CONVERGED:
@@ -238,10 +274,37 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         if not args.detach and await deployment.check_if_overwritten(client, reply):
             return ExitCode.REFUSED
         context.out.flush()
+        if args.detach:
+            context.warn("did not wait for the containers to start; --wait does")
         await deployment.warn_if_unprotected(client, wait=not args.detach)
         if proxies is None or args.detach:
             return status
         return await ingress_on_demand.wait_for_proxies(client, context, proxies, args.timeout)
+
+
+async def _warn_about_completed_services(
+    client: Client, context: Context, loaded: Loaded, reply: ApplyProjectResponse
+) -> None:
+    """Name the unchanged services that have completed: Compose would run them again."""
+    from dray.deploy.rollout.exits import has_ended
+    from dray.views import ChangeKind, SlotState
+    from dray.views.text import join_truncated
+
+    unchanged = {change.service for change in reply.services if change.kind is ChangeKind.UNCHANGED}
+    unchanged &= set(cast("dict[str, object]", loaded.config["services"]))  # no `pre_start` steps
+    project = loaded.project.name
+    with contextlib.suppress(DrayError):  # the write succeeded; the note is optional
+        tasks = (await client.list_tasks(project)).tasks if unchanged else ()
+        completed = {
+            task.slot.service
+            for task in tasks
+            if task.state is SlotState.COMPLETED and has_ended(task)
+        }
+        if names := sorted(unchanged & completed):
+            context.warn(
+                f"note: completed earlier and not run again: {join_truncated(names, 5)}; "
+                f"`dray restart {project}/{names[0]}` does that"
+            )
 
 
 def _print_dry_run_plan(

@@ -347,7 +347,7 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
             force_replace: Replace tasks that have not changed, too.
             is_partial: Change only what `project` names; all else of it stays as it is. From
                 `wire_minor` 4 of the cluster on.
-            removed: With `is_partial`: what is removed, such as "services.web" or "secrets.pw".
+            removed: What is removed: "services.web", or with `is_partial` also "secrets.pw".
             relabeled_configs: With `is_partial`: stored configs that get these labels. A content is
                 optional, and refused if it is not the stored one. From `wire_minor` 9 on.
             relabeled_secrets: The same for secrets.

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias
 
 from dray.model import ProjectSpec, StringMap
+from dray.names import pre_start_name
 
 SERVICE_COMPLETED_CONDITION: Final = "service_completed_successfully"
 """The condition of `depends_on` that makes the other service a job."""
@@ -200,8 +201,15 @@ class Loaded:
 
     def list_orphans(self, deployed: ProjectSpec | None) -> tuple[str, ...]:
         """Return the services of the deployed project that the files do not have."""
-        names = (service.name for service in deployed.services) if deployed else ()
-        return tuple(name for name in names if name not in self.declared_services)
+        services = deployed.services if deployed else ()
+        active = {service.name for service in self.project.services}
+        known = self.declared_services | {  # the steps of inactive services are not loaded
+            pre_start_name(service.name, number)
+            for service in services
+            if service.name in self.declared_services and service.name not in active
+            for number in range(1, len(service.depends_on) + 1)
+        }
+        return tuple(service.name for service in services if service.name not in known)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1157,7 +1157,7 @@ class ApplyProjectRequest(_message.Message):
 
     @_builtins.property
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """With `is_partial`: what is removed, such as "services.web" or "secrets.pw". What is still in
+        """What is removed: "services.web", or with `is_partial` also "secrets.pw". What is still in
         use is refused.
         """
 

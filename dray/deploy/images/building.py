@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import io
 import os
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, cast
@@ -105,7 +106,8 @@ def _build_and_push(
         platform = config["services"][spec.service].get("platform") or ""
         secrets, variables = _pass_resolved_secrets(loaded, spec)
         command = make_build_command(spec, secrets, images, platform)
-        build_image(command, output.err, {**environment, **variables})
+        err = io.StringIO() if options.quiet_build else output.err  # a failure quotes its end
+        build_image(command, err, {**environment, **variables})
     to_push = {
         reference: image
         for reference, image in inspect_local_images(images.values()).items()

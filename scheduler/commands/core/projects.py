@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
+from dray.compose.changes.diff import RESTART_PATH
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     JOB_KINDS,
@@ -93,7 +94,7 @@ class ApplyRequest:
         remove_absent_services: Remove services that the project no longer has.
         force_replace: Replace unchanged tasks too.
         is_partial: Everything that `spec` does not mention stays as it is.
-        removed_paths: For a partial apply, what to remove, such as "services.web" or "secrets.pw".
+        removed_paths: What to remove: "services.web", or in a partial apply also "secrets.pw".
         reverted_from: If it undoes an apply, the restored revisions by service; else None.
         source: The files that `spec` was loaded from; None: the stored source stays.
         orphans: The deployed services that those files do not have; empty if unknown.
@@ -448,7 +449,8 @@ def _service_edit(
         kind = ChangeKind.REPLACED
         # Swarm API clients choose the number, and expect to read it back.
         service = _with_force_counter(service, max(service.task.force, old.spec.task.force + 1))
-    return ServiceEdit(kind, service, changes, is_restart=effect is None)
+    is_restart = effect is None or [change.path for change in changes] == [RESTART_PATH]
+    return ServiceEdit(kind, service, changes, is_restart=is_restart)
 
 
 def _has_same_task_spec(service: ServiceSpec, old: ServiceSpec) -> bool:

@@ -193,7 +193,7 @@ def test_flags_of_everyday_scripts(arguments: list[str]) -> None:
     given, rest = _parser().parse_known_args(arguments)
     assert (given.verb, rest) == (arguments[0], [])
     if "--wait-timeout" in arguments:
-        assert given.timeout == 60
+        assert given.wait_timeout == 60
 
 
 def test_common_options_stand_before_and_after_the_verb() -> None:

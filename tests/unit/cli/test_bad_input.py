@@ -46,7 +46,7 @@ COMMANDS: Final = (
     (("exec", "shop/web"), ExitCode.USAGE),
     (("events", "--tail", "0"), ExitCode.USAGE),
     (("nonsense",), ExitCode.USAGE),
-    (("up", "web", "--remove-orphans"), ExitCode.USAGE),
+    (("up", "--no-recreate", "--force-recreate"), ExitCode.USAGE),
     (("events", "--service", "web"), ExitCode.USAGE),
     (("exec", "-it", "shop/web"), ExitCode.USAGE),
     (("run", "-it"), ExitCode.USAGE),
