@@ -3,6 +3,42 @@
 
 # --- up, wait ---
 
+up-does-not-attach:
+  compose: "`up` follows the logs until Ctrl-C, which stops the containers"
+  dray: returns when the services run or have completed, unless [a flag follows the logs](#running-in-the-foreground)
+  reason: a deployment outlives its terminal
+  says: converged
+
+detach-returns-at-once:
+  compose: "`up -d` returns when the containers have started"
+  dray: returns when the cluster has accepted the project; `--wait` waits
+  reason: scripts rely on it
+  says: did not wait
+
+up-waits-until-its-timeout:
+  compose: "`up --wait` fails with 1 as soon as a container is unhealthy; `--timeout` is the time to stop"
+  dray: waits until `--timeout` or `--wait-timeout`, then exits with 4
+  reason: the container may recover
+  says: not done after
+
+completed-services-do-not-run-again:
+  compose: every `up` starts containers again that have exited with 0
+  dray: only after a change, with `--force-recreate`, or in the foreground
+  reason: an unchanged file changes nothing
+  says: not run again
+
+completed-job-does-not-abort:
+  compose: "`--abort-on-container-exit` and `--exit-code-from` also abort when a migration succeeds"
+  dray: goes on after a job that other services wait for
+  reason: the tests have yet to run
+  says: the others go on
+
+failed-update-is-rolled-back:
+  compose: replaces all changed containers at once, and leaves failed ones
+  dray: "[updates them in turn](../concepts/rolling-updates.md); after a failure it rolls back and exits with 3"
+  reason: the service stays available
+  says: rolled back
+
 
 # --- run ---
 
