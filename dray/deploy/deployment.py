@@ -15,6 +15,7 @@ from dray.access.secret_sources import SecretSources
 from dray.client import Client, Write
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
+from dray.compose.variables import is_enabled
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_command import order_builds_by_dependency
 from dray.deploy.images.image_pins import pin_images
@@ -97,7 +98,9 @@ class Deployment:
         self._recreated = set(named if options.force_recreate else ())
         self._recreated.update(self._selected_services - named if options.recreate_deps else ())
         self._recreates_all = options.force_recreate and self._recreated == self._selected_services
-        self._removes_orphans = options.remove_orphans
+        self._removes_orphans = options.remove_orphans or is_enabled(
+            loaded.compose_variables, "COMPOSE_REMOVE_ORPHANS"
+        )
         self._deployed: ProjectSpec | None = None
         self._built_images: dict[str, LocalImage] = {}  # by reference
 
@@ -161,7 +164,8 @@ class Deployment:
         stale = list_stale_file_warnings(name, others, response.services)
         for warning in (*response.header.warnings, *stale):
             output.warn(f"warning: {warning}")
-        orphans = self.loaded.list_orphans(self._deployed)
+        is_silent = is_enabled(self.loaded.compose_variables, "COMPOSE_IGNORE_ORPHANS")
+        orphans = () if is_silent else self.loaded.list_orphans(self._deployed)
         changes = _warn_about_orphans(output, name, response.services, orphans)
         if is_confidential := self.loaded.has_encrypted_variables:
             changes = list(map(hide_values, changes))
@@ -239,7 +243,7 @@ class Deployment:
             timeout_s = options.timeout_s if is_hurried else None
             await prepull_images(client, output, project, credentials, timeout_s)
         orphans = self.loaded.list_orphans(self._deployed)
-        is_whole = self._selected_services >= self.loaded.declared_services
+        is_whole = {spec.name for spec in project.services} >= self.loaded.declared_services
         return await retry_after_removal(
             client,
             output,
