@@ -369,6 +369,8 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
             requests[0].relabeled_secrets.append(to_proto(secret, spec_pb2.SecretSpec))
         if len(requests) == 1:
             return await self._call_write(requests[0], write, views.ApplyProjectResponse)
+        if write.stop_grace_s is not None:
+            await self._require_stop_options()
         requests[0].write.CopyFrom(self._encode_write_options(write))
         return await self._apply_project_in_chunks(requests)
 
@@ -493,19 +495,41 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._list_with_retries(request, views.ListServicesResponse, "services")
 
     async def scale_services(
-        self, project: str, replicas: Mapping[str, int], write: Write = DEFAULT_WRITE
+        self,
+        project: str,
+        replicas: Mapping[str, int],
+        write: Write = DEFAULT_WRITE,
+        *,
+        is_stop: bool = False,
     ) -> views.ScaleServicesResponse:
-        """Change the number of replicas of services; no task is replaced."""
-        request = cluster_pb2.ScaleServicesRequest(project=project)
+        """Change the number of replicas of services; no task is replaced.
+
+        Args:
+            is_stop: Services that are scaled to 0 keep their number as `stopped_replicas`.
+        """
+        request = cluster_pb2.ScaleServicesRequest(project=project, is_stop=is_stop)
         for service, number in sorted(replicas.items()):
             request.scales.add(service=service, replicas=number)
         return await self._call_write(request, write, views.ScaleServicesResponse)
 
     async def restart_services(
-        self, project: str, services: Sequence[str] = (), write: Write = DEFAULT_WRITE
+        self,
+        project: str,
+        services: Sequence[str] = (),
+        write: Write = DEFAULT_WRITE,
+        *,
+        skip_dependents: bool = False,
     ) -> views.RestartServicesResponse:
-        """Replace the tasks of the named services, or of all, without changing their spec."""
-        request = cluster_pb2.RestartServicesRequest(project=project, services=services)
+        """Replace the tasks of the named services, or of all, without changing their spec.
+
+        Args:
+            skip_dependents: Leave out the services that depend on them with `restart: true`.
+        """
+        if skip_dependents:
+            await self._require_stop_options()
+        request = cluster_pb2.RestartServicesRequest(
+            project=project, services=services, skip_dependents=skip_dependents
+        )
         return await self._call_write(request, write, views.RestartServicesResponse)
 
     async def run_service(

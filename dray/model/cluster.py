@@ -171,6 +171,7 @@ class ServiceRecord:
             empty: those of `by`.
         git_commit: The commit that a sync deployed it from; empty: no sync created it.
         confinement: None: its project was not a tenant's when it was made.
+        stopped_replicas: The replicas that it had before `dray stop`; 0: not stopped that way.
     """
 
     project: str
@@ -186,6 +187,7 @@ class ServiceRecord:
     socket_users: tuple[SocketUser, ...] = ()
     git_commit: str = ""
     confinement: Confinement | None = None
+    stopped_replicas: int = 0
 
     @property
     def has_project_image(self) -> bool:

@@ -2448,8 +2448,11 @@ class ScaleServicesRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     SCALES_FIELD_NUMBER: _builtins.int
+    IS_STOP_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
+    is_stop: _builtins.bool
+    """Services that are scaled to 0 keep their number as `stopped_replicas`."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2469,10 +2472,11 @@ class ScaleServicesRequest(_message.Message):
         write: _types_pb2.WriteOptions | None = ...,
         project: _builtins.str = ...,
         scales: _abc.Iterable[Global___ServiceScale] | None = ...,
+        is_stop: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "scales", b"scales", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_stop", b"is_stop", "project", b"project", "scales", b"scales", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2560,8 +2564,11 @@ class RestartServicesRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
+    SKIP_DEPENDENTS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
+    skip_dependents: _builtins.bool
+    """Leave out the services that depend on them with `restart: true`. From `wire_minor` 15 on."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2581,10 +2588,11 @@ class RestartServicesRequest(_message.Message):
         write: _types_pb2.WriteOptions | None = ...,
         project: _builtins.str = ...,
         services: _abc.Iterable[_builtins.str] | None = ...,
+        skip_dependents: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "services", b"services", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "services", b"services", "skip_dependents", b"skip_dependents", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

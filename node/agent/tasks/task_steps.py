@@ -634,13 +634,13 @@ class TaskStepExecutor:
         if state.address and decision.cause.is_graceful:
             with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
                 await self._drain(work, container.pid, has_others=has_others)
-        await self._stop_container(work, container_id, decision)
+        hook_failure = await self._stop_container(work, container_id, decision)
         await self._anonymous_volumes.record_volume_use(work, container_id)
-        return ContainerStopped()
+        return ContainerStopped(hook_failure)
 
-    async def _stop_container(self, work: AttemptSpec, container_id: str, decision: Stop) -> None:
+    async def _stop_container(self, work: AttemptSpec, container_id: str, decision: Stop) -> str:
         spec = work.spec_entry.template.container
-        await stop_container(self._runtime, self._clock, container_id, spec, decision)
+        return await stop_container(self._runtime, self._clock, container_id, spec, decision)
 
     async def _drain(self, work: AttemptSpec, pid: int, *, has_others: bool) -> None:
         """Wait for a container's clients, for at most its grace period.

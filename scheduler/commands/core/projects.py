@@ -578,9 +578,14 @@ def remove_project(
 
 
 def scale_services(
-    snapshot: Snapshot, project: str, replicas: Mapping[str, int], call: WriteContext
+    snapshot: Snapshot,
+    project: str,
+    replicas: Mapping[str, int],
+    call: WriteContext,
+    *,
+    is_stop: bool = False,
 ) -> Draft:
-    """Change the numbers of replicas.
+    """Change the numbers of replicas; with `is_stop`, remember those that become 0.
 
     Raises:
         DrayError: A service does not exist or cannot be scaled, or a number is out of range.
@@ -599,7 +604,8 @@ def scale_services(
             edits[name] = ServiceEdit(ChangeKind.UNCHANGED)
         else:
             change = SpecChange("deploy.replicas", str(old.mode.replicas), str(wanted))
-            edits[name] = ServiceEdit(ChangeKind.UPDATED, spec, (change,))
+            stopped = old.mode.replicas if is_stop and not wanted else 0
+            edits[name] = ServiceEdit(ChangeKind.UPDATED, spec, (change,), stopped_replicas=stopped)
     return project_draft(
         snapshot, call, record, edits, _services_reply_maker(ScaleServicesResponse)
     )
@@ -625,7 +631,12 @@ def _check_scalable(spec: ServiceSpec, replicas: int) -> None:
 
 
 def restart_services(
-    snapshot: Snapshot, project: str, services: Sequence[str], call: WriteContext
+    snapshot: Snapshot,
+    project: str,
+    services: Sequence[str],
+    call: WriteContext,
+    *,
+    skip_dependents: bool = False,
 ) -> Draft:
     """Replace all tasks by new ones of the spec that they run; no service named: of all.
 
@@ -643,9 +654,11 @@ def restart_services(
         if run is not None:
             raise InvalidRequest(f"{name} is a run of a job", hint=f"start {run.job} again instead")
     named = set(services) or set(specs)
+    if not skip_dependents:
+        named |= _dependents_to_restart(specs.values(), named)
     edits = {
         name: _restart_edit(snapshot, record, find_service(snapshot, project, name))
-        for name in named | _dependents_to_restart(specs.values(), named)
+        for name in named
     }
     reply_of = _services_reply_maker(RestartServicesResponse)
     if any(edit.reverted_from for edit in edits.values()):

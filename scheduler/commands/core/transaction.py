@@ -96,6 +96,7 @@ class ServiceEdit:
         changes: What differs, for the reply.
         reverted_from: The older revision that comes back; 0: none.
         is_restart: It has the content of the last one.
+        stopped_replicas: As in `ServiceRecord`; a restart keeps the last revision's.
     """
 
     kind: ChangeKind
@@ -103,6 +104,7 @@ class ServiceEdit:
     changes: tuple[SpecChange, ...] = ()
     reverted_from: int = 0
     is_restart: bool = False
+    stopped_replicas: int = 0
 
 
 def project_draft(
@@ -202,6 +204,7 @@ class _ProjectWrite:
             confinement=decide_confinement(
                 spec, restored or old, self._tenant, self._project_tenants
             ),
+            stopped_replicas=(old if old and edit.is_restart else edit).stopped_replicas,
         )
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id
@@ -303,8 +306,11 @@ class _ProjectWrite:
 
     def _with_metadata(self, record: ProjectRecord) -> ProjectRecord:
         """Return the project's record with its revision counters, times and call."""
+        stored = self._stored_project.counters if self._stored_project else ()
+        graces = {counter.service: counter.stop_grace_s for counter in stored}
+        graces |= {key.service: self._write_context.stop_grace_s for key in self._changed_services}
         counters = tuple(
-            RevisionCounter(name, ServiceRevision(number))
+            RevisionCounter(name, ServiceRevision(number), graces.get(name))
             for name, number in sorted(self._last_revision_by_service.items())
         )
         if len(counters) > REVISION_COUNTERS_MAX:

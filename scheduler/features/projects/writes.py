@@ -212,7 +212,9 @@ class ProjectWriteHandlers(Handlers):
             replicas[scale.service] = scale.replicas
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return projects.scale_services(snapshot, request.project, replicas, call)
+            return projects.scale_services(
+                snapshot, request.project, replicas, call, is_stop=request.is_stop
+            )
 
         result = await self._writer.commit_or_dry_run(
             request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX
@@ -226,7 +228,9 @@ class ProjectWriteHandlers(Handlers):
         services = tuple(request.services)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return projects.restart_services(snapshot, request.project, services, call)
+            return projects.restart_services(
+                snapshot, request.project, services, call, skip_dependents=request.skip_dependents
+            )
 
         return await self._writer.commit_or_dry_run(
             request, draft, is_large=self._needs_thread(request.project)
