@@ -72,8 +72,8 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "volumes": "`dray volume ls`",
 }
 
-_GRACE_PERIOD_HINT: Final = (
-    "`stop_grace_period` in the file sets how long a container may take to stop"
+_RENEW_VOLUMES_HINT: Final = (
+    "`dray stop SERVICE` and `dray volume rm` remove an anonymous volume; see `dray volume ls`"
 )
 _RUN_PORTS_HINT: Final = "`dray run` publishes no ports; `dray port` shows those of services"
 _DIGESTS_HINT: Final = "`dray up` pins tags to digests; `dray config --deployed` shows them"
@@ -108,7 +108,6 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
     "cp": {"--all": "name the container of a run as `dray ps` lists it"},
     "down": {
         "--rmi": "images stay on the nodes until `dray system prune --all`",
-        "-t": _GRACE_PERIOD_HINT,
     },
     "events": {
         "": "`dray events --follow --service SERVICE` follows a service; see `dray events --help`",
@@ -124,7 +123,6 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
         "--orphans": "they are always listed; `dray ps $(dray config --services)` omits them",
     },
     "top": {"": "`dray exec SERVICE ps` lists a container's processes; see `dray top --help`"},
-    "restart": {"-t": _GRACE_PERIOD_HINT},
     "run": {
         "--publish": _RUN_PORTS_HINT,
         "--service-ports": _RUN_PORTS_HINT,
@@ -132,11 +130,11 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
         "-v": "a run has the volumes of its service; add others to the file",
         "--volume": "a run has the volumes of its service; add others to the file",
     },
-    "stop": {"-t": _GRACE_PERIOD_HINT},
     "up": {
         "--menu": "`dray up` has no menu; `dray ui` is interactive",
         "--no-start": "`--scale SERVICE=0` keeps a service without containers",
-        "-t": _GRACE_PERIOD_HINT,
+        "--renew-anon-volumes": _RENEW_VOLUMES_HINT,
+        "-V": _RENEW_VOLUMES_HINT,
     },
     "watch": {"--prune": "`dray system prune` removes unused images"},
 }

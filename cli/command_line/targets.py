@@ -59,9 +59,20 @@ def add_project_flags(
     add_compose_load_flags(
         parser,
         directory="directory of that file, as given to `up`",
-        profile="accepted without effect: services of all profiles are included",
+        profile="as given to `up`; services of other profiles are included too",
         env_file="variables for the project's name, as given to `up`",
     )
+
+
+def add_service_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the optional names of services, and the flags that select their project."""
+    parser.add_argument(
+        "services",
+        nargs="*",
+        metavar="[PROJECT/]SERVICE",
+        help="only these services (default: all)",
+    )
+    add_project_flags(parser)
 
 
 def parse_target(

@@ -18,6 +18,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "scales", nargs="+", metavar="[PROJECT/]SERVICE=REPLICAS", help="the new replica counts"
     )
     add_project_flags(parser)
+    parser.add_argument(
+        "--no-deps",
+        action="store_true",
+        help="do not start the stopped services that they depend on",
+    )
     add_wait_flags(parser)
     add_format_flag(parser)
 
@@ -31,19 +36,27 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _scale_services(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import open_client
+    from dray.cli.lifecycle import fetch_services, find_dependencies, list_stopped_replicas
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.wait.hooks import HookWatch
     from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
     project, replicas = _parse_replica_counts(args, context)
     async with open_client(context) as client:
         stopped = [name for name, count in replicas.items() if not count and not args.detach]
         tasks = await list_tasks_to_stop(client, project, stopped)
+        if not args.no_deps:
+            running = [name for name, count in replicas.items() if count]
+            dependencies = find_dependencies(await fetch_services(client, project), running)
+            replicas = list_stopped_replicas(dependencies.values()) | replicas
+        hooks = await HookWatch.begin(client, project)
         reply = await client.scale_services(project, replicas)
         view = ChangesView(project, reply.revision, reply.services)
         status = await report_changes_and_wait(
             client, context, args, project, view, is_scaling=True
         )
+        await hooks.report(context, replicas)  # no failure, as in `docker compose`
         return status or await check_tasks_stopped(client, context, tasks)
 
 

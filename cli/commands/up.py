@@ -15,11 +15,13 @@ from typing import TYPE_CHECKING, cast
 
 from dray.cli.attached.flags import add_attach_flags, check_attach_flags
 from dray.cli.command_line.arguments import (
+    WAIT_TIMEOUT_S_MAX,
     add_compose_flags,
     add_format_flag,
-    add_wait_flags,
+    add_stop_flags,
     parse_duration_s,
     parse_scale_argument,
+    read_stop_grace_s,
     select_files,
 )
 from dray.cli.context import Context
@@ -41,8 +43,6 @@ EXAMPLES = {
     "dray up -f compose.yaml -f prod.yaml --pull always": "merge two files; re-resolve tags",
     "dray up --exit-code-from tests": "run the tests, stop the rest, and return their exit code",
 }
-
-WAIT_TIMEOUT_S_MAX = 7 * 86_400.0  # for `--wait-timeout 0`, which has no limit in Compose
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -101,7 +101,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_reporting_flags(parser: argparse.ArgumentParser) -> None:
-    add_wait_flags(parser)
+    add_stop_flags(parser)
     parser.add_argument(
         "--wait", action="store_true", help="wait until the services run, even with -d"
     )
@@ -192,6 +192,7 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         remove_orphans=args.remove_orphans,
         force_recreate=args.force_recreate,
         timeout_s=args.timeout,
+        stop_grace_s=read_stop_grace_s(args, context.warn),
         recreate_deps=args.always_recreate_deps,
         no_recreate=args.no_recreate,
         quiet_build=args.quiet_build,
@@ -239,6 +240,7 @@ def _confirm_source_change(args: argparse.Namespace, context: Context, change: s
 async def _apply(args: argparse.Namespace, context: Context, deployment: Deployment) -> int:
     """Apply a project, or a part of it, and wait for it."""
     from dray.cli.connection import open_client
+    from dray.cli.wait.hooks import HookWatch
 
     project = deployment.loaded.project
     async with open_client(context) as client:
@@ -253,6 +255,7 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 
             foreground = Foreground(client, context, args, deployment.loaded)
         rerun = await foreground.prepare() if foreground else ()
+        hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
         reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=rerun)
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView, change_lines
@@ -269,6 +272,8 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         await _warn_about_completed_services(client, context, deployment.loaded, reply)
         view = ChangesView(project.name, reply.revision, reply.services)
         status = await report_changes_and_wait(client, context, args, project.name, view)
+        if hooks is not None:
+            await hooks.report(context)  # no failure, as in `docker compose`
         if status is not ExitCode.CONVERGED:
             return status
         if not args.detach and await deployment.check_if_overwritten(client, reply):

@@ -22,7 +22,12 @@ from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.local_files import resolve_local_mounts
-from dray.deploy.notes import hide_values, list_backup_notes, list_replication_notes
+from dray.deploy.notes import (
+    hide_values,
+    list_backup_notes,
+    list_lifecycle_notes,
+    list_replication_notes,
+)
 from dray.deploy.options import DeployOptions
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
 from dray.deploy.recreation import (
@@ -133,6 +138,12 @@ class Deployment:
         self.loaded = _select_services(self._options, loaded)
         return describe_source_change(name, old_source, self._source)
 
+    @property
+    def has_pre_stop(self) -> bool:
+        """Whether a deployed service has a `pre_stop` hook; known after `prepare`."""
+        services = self._deployed.services if self._deployed else ()
+        return any(service.task.container.pre_stop for service in services)
+
     def build_images(self) -> None:
         """Build and push the images that are missing or asked for; blocks."""
         if self.loaded.builds:
@@ -177,6 +188,8 @@ class Deployment:
         for note in list_replication_notes(
             self._deployed, self.loaded.project, is_confidential=is_confidential
         ):
+            output.warn(note)
+        for note in list_lifecycle_notes(self._deployed, self.loaded.project, self.loaded.config):
             output.warn(note)
         if not self._options.dry_run:
             await warn_about_overwritten_changes(
@@ -251,7 +264,7 @@ class Deployment:
             options.timeout_s,
             lambda: client.apply_project(
                 project,
-                Write(dry_run=options.dry_run),
+                Write(dry_run=options.dry_run, stop_grace_s=options.stop_grace_s),
                 remove_absent_services=self._removes_orphans and is_whole,
                 removed=[f"services.{name}" for name in orphans if self._removes_orphans],
                 force_replace=self._recreates_all,

@@ -1,22 +1,31 @@
-"""Reports what a deployment changes about backups and replication. Pure.
+"""Reports what a deployment changes about backups, replication and restarts. Pure.
 
 Values that may come from an encrypted env file are hidden.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from dray.compose.changes.diff import diff_backups, diff_replication
 from dray.compose.checks.backups import find_source_problem, merge_backups, normalize_volume
 from dray.compose.checks.databases import find_database_mounts
-from dray.model import GLOBAL_KINDS, JOB_KINDS, BackupPolicy, MountKind, ProjectSpec
+from dray.model import (
+    GLOBAL_KINDS,
+    JOB_KINDS,
+    BackupPolicy,
+    MountKind,
+    ProjectSpec,
+    RestartCondition,
+)
 from dray.views import ServiceChange, SpecChange
+from dray.views.text import join_truncated
 
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
 _VISIBLE_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
+_NAMES_SHOWN_MAX: Final = 5
 _HIDDEN: Final = "(hidden)"
 
 
@@ -104,6 +113,31 @@ def list_replication_notes(
                 "`dray volume ls` shows the progress"
             )
     return notes
+
+
+def list_lifecycle_notes(
+    deployed: ProjectSpec | None, project: ProjectSpec, config: Mapping[str, Any]
+) -> list[str]:
+    """Return the lines about new services that restart or stop unlike in `docker compose`."""
+    known = {service.name for service in deployed.services} if deployed else set()
+    new = [service for service in project.services if service.name not in known]
+    restarting = [
+        service.name
+        for service in new
+        if service.task.restart.condition is RestartCondition.ANY
+        if not (written := config["services"].get(service.name, {})).get("restart")
+        if not ((written.get("deploy") or {}).get("restart_policy") or {}).get("condition")
+    ]
+    hooked = [service.name for service in new if service.task.container.pre_stop]
+    notes = {
+        "with `deploy:` in the file, these services always restart, as in Swarm": restarting,
+        "pre_stop also runs when these services are updated, moved or scaled down": hooked,
+    }
+    return [
+        f"note: {text}: {join_truncated(names, _NAMES_SHOWN_MAX)}"
+        for text, names in notes.items()
+        if names
+    ]
 
 
 def hide_values(change: ServiceChange) -> ServiceChange:

@@ -26,6 +26,7 @@ class DeployOptions:
     recreate_deps: bool = False
     no_recreate: bool = False
     quiet_build: bool = False
+    stop_grace_s: float | None = None
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""

@@ -45,6 +45,42 @@ failed-update-is-rolled-back:
 
 # --- down, stop, start, restart, scale ---
 
+containers-are-not-reused:
+  compose: "`stop`, `start` and `restart` keep the container, with its own files"
+  dray: "[creates a new container](#stopping-and-starting); only volumes are kept"
+  reason: a replica may start on another node, and a restart is a rolling update
+  says: only files in volumes are kept
+failed-hook-stops-the-container:
+  compose: leaves the container running after a failed `post_start` or `pre_stop`
+  dray: fails too, and stops the container
+  reason: hooks also run in drains and failovers, where no user can step in
+  says: (post_start|pre_stop) `.*` failed
+pre-stop-always-runs:
+  compose: skips `pre_stop` when it recreates a container or scales down
+  dray: runs it before every planned stop
+  reason: rolling updates rely on it to hand over work
+  says: pre_stop also runs
+whole-project-is-affected:
+  compose: "`down`, `stop`, `start` and `restart` skip orphans and inactive profiles"
+  dray: includes and names them; `down -v` refuses to delete their named volumes
+  reason: these commands act on the deployed project, and scripts rely on that
+  says: includes orphans and services of inactive|-v would delete
+anonymous-volumes-survive-down:
+  compose: "`up` after `down` creates new anonymous volumes"
+  dray: "[reuses them](../guides/volumes.md#anonymous-volumes)"
+  reason: a database without a named volume would start empty
+  says: reuses the anonymous volumes
+deploy-implies-restart:
+  compose: never restarts a service without `restart`
+  dray: "[always restarts it](#defaults) if the file has a `deploy:` section"
+  reason: Swarm stacks rely on it
+  says: always restart, as in Swarm
+timeout-limits-the-wait:
+  compose: "`--timeout` is the long form of `-t`"
+  dray: "`--timeout` limits how long the command waits; `-t` works as in Compose"
+  reason: scripts rely on that meaning
+  says: --timeout only limits
+
 
 # --- other commands, flags and variables ---
 

@@ -203,7 +203,7 @@ async def test_a_removal_says_what_it_waits_for() -> None:
         await made.assign({1: [a_task(1, a_slot(1)), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2)))
         made.lead()
-        status, _, err = await typed(made, "down", "-p", "shop", "--timeout", "1")
+        status, _, err = await typed(made, "down", "-p", "shop", "--timeout", "1s")
         assert status == ExitCode.TIMED_OUT
         assert err.startswith("project shop: 2 containers still stopping\n")
 
