@@ -116,7 +116,7 @@ def add_compose_load_flags(
         parser.add_argument(f"--{flag}", dest=name, action="append", metavar=metavar, help=text)
 
 
-def add_compose_flags(parser: argparse.ArgumentParser) -> None:
+def add_compose_flags(parser: argparse.ArgumentParser, *, has_short_project: bool = True) -> None:
     """Add the `docker compose` flags that select and load a project."""
     parser.add_argument(
         "-f",
@@ -126,7 +126,8 @@ def add_compose_flags(parser: argparse.ArgumentParser) -> None:
         metavar="FILE",
         help="Compose file; repeat to merge (default: $COMPOSE_FILE, compose.yaml here or above)",
     )
-    parser.add_argument("-p", "--project-name", metavar="NAME", help="name of the project")
+    short = ["-p"] if has_short_project else []
+    parser.add_argument(*short, "--project-name", metavar="NAME", help="name of the project")
     add_compose_load_flags(
         parser,
         directory="base directory of relative paths",

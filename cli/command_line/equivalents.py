@@ -75,7 +75,6 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
 _RENEW_VOLUMES_HINT: Final = (
     "`dray stop SERVICE` and `dray volume rm` remove an anonymous volume; see `dray volume ls`"
 )
-_RUN_PORTS_HINT: Final = "`dray run` publishes no ports; `dray port` shows those of services"
 _DIGESTS_HINT: Final = "`dray up` pins tags to digests; `dray config --deployed` shows them"
 _RESOLVED_CONFIG_HINT: Final = "the file is printed as it is deployed; see also --no-interpolate"
 
@@ -123,13 +122,6 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
         "--orphans": "they are always listed; `dray ps $(dray config --services)` omits them",
     },
     "top": {"": "`dray exec SERVICE ps` lists a container's processes; see `dray top --help`"},
-    "run": {
-        "--publish": _RUN_PORTS_HINT,
-        "--service-ports": _RUN_PORTS_HINT,
-        "-P": _RUN_PORTS_HINT,
-        "-v": "a run has the volumes of its service; add others to the file",
-        "--volume": "a run has the volumes of its service; add others to the file",
-    },
     "up": {
         "--menu": "`dray up` has no menu; `dray ui` is interactive",
         "--no-start": "`--scale SERVICE=0` keeps a service without containers",

@@ -232,7 +232,8 @@ class Deployment:
             project = force_replacement(project, self._deployed, {*self._recreated, *rerun})
         self.loaded = dataclasses.replace(self.loaded, project=project)
 
-    async def _send_project(self, client: Client) -> ApplyProjectResponse:
+    async def _send_images(self, client: Client) -> tuple[ProjectSpec, Mapping[str, bytes]]:
+        """Get the images to the nodes; return the project with their pins, and the logins."""
         options, output, project = self._options, self._output, self.loaded.project
         registries = {registry_of(spec.task.container.image.reference) for spec in project.services}
         credentials = await asyncio.to_thread(
@@ -255,6 +256,11 @@ class Deployment:
             is_hurried = options.timeout_s < DeployOptions().timeout_s
             timeout_s = options.timeout_s if is_hurried else None
             await prepull_images(client, output, project, credentials, timeout_s)
+        return project, credentials
+
+    async def _send_project(self, client: Client) -> ApplyProjectResponse:
+        options, output = self._options, self._output
+        project, credentials = await self._send_images(client)
         orphans = self.loaded.list_orphans(self._deployed)
         is_whole = {spec.name for spec in project.services} >= self.loaded.declared_services
         return await retry_after_removal(

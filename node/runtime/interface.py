@@ -100,6 +100,7 @@ class ContainerRequest:
         has_task_scoped_volumes: Marks the container: its anonymous volumes are not to outlive its
             task.
         is_job: Its output may be its result, so its log is rotated much later by default.
+        is_attached: Its standard input ends with that of its first attachment.
     """
 
     name: str
@@ -113,6 +114,7 @@ class ContainerRequest:
     volumes_from: str = ""
     has_task_scoped_volumes: bool = False
     is_job: bool = False
+    is_attached: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -332,8 +334,8 @@ class ExecRequest:
     """(columns, rows) of the terminal. It is set shortly after the command has started."""
 
 
-class ExecSession(Protocol):
-    """A command that runs inside a container.
+class ProcessStreams(Protocol):
+    """The standard streams of a command in a container.
 
     Leaving its context disconnects from the command without killing it.
     """
@@ -361,6 +363,10 @@ class ExecSession(Protocol):
             InvalidRequest: There is no such signal.
         """
         ...
+
+
+class ExecSession(ProcessStreams, Protocol):
+    """A command that runs beside a container's main process."""
 
     async def exit_code(self) -> int:
         """Wait for the command's end and return its exit status."""
@@ -668,6 +674,18 @@ class Runtime(Protocol):
 
     async def is_log_rotated(self, container_id: str) -> bool:
         """Return whether rotation may have dropped lines of a container's log; False if unknown."""
+        ...
+
+    def attach(
+        self, container_id: str, *, tty: bool
+    ) -> AbstractAsyncContextManager[ProcessStreams]:
+        """Connect to a container's main process; before its start, no output is missed.
+
+        There is no time limit. The output ends early if the engine restarts.
+
+        Raises:
+            NotFound: The container does not exist.
+        """
         ...
 
     def exec(

@@ -42,6 +42,24 @@ failed-update-is-rolled-back:
 
 # --- run ---
 
+run-start-failure-is-125:
+  compose: "`run` exits with 1 if the container cannot start"
+  dray: exits with 125
+  reason: scripts tell it from a failure of the command
+  says: did not start
+
+run-tty-needs-no-terminal:
+  compose: "`run -t` fails if the input is not a terminal"
+  dray: warns, and runs without a terminal
+  reason: earlier releases accepted it
+  says: -t has no effect
+
+run-keeps-other-deployment:
+  compose: "`run` applies the default files, whichever files `up` was given"
+  dray: warns and runs the deployed service, unless `-f` names files; running dependencies stay
+  reason: a development file must not replace a production database
+  says: as deployed
+
 
 # --- down, stop, start, restart, scale ---
 

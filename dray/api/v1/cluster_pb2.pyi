@@ -2659,6 +2659,13 @@ class RunOptions(_message.Message):
     WORKING_DIR_FIELD_NUMBER: _builtins.int
     WITHOUT_DEPENDENCIES_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    ATTACH_FIELD_NUMBER: _builtins.int
+    TTY_FIELD_NUMBER: _builtins.int
+    STDIN_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    WITH_PORTS_FIELD_NUMBER: _builtins.int
+    WITH_ALIASES_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """User that runs it."""
     working_dir: _builtins.str
@@ -2667,6 +2674,18 @@ class RunOptions(_message.Message):
     """Start without waiting for the service's dependencies."""
     name: _builtins.str
     """A name of its own in DNS."""
+    attach: _builtins.bool
+    """Run one container, and start it once the caller has attached: see `ExecStart.attach`. This and
+    the fields below came with wire_minor 15; check it first, since older schedulers ignore them.
+    """
+    tty: _builtins.bool
+    """Give it a terminal. Without `attach`, false keeps the service's setting."""
+    stdin: _builtins.bool
+    """Keep its standard input open. Without `attach`, false keeps the service's setting."""
+    with_ports: _builtins.bool
+    """Publish the service's ports."""
+    with_aliases: _builtins.bool
+    """Be found under the service's name and aliases."""
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The command and its arguments."""
@@ -2679,6 +2698,16 @@ class RunOptions(_message.Message):
     def environment(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Further variables as NAME=value."""
 
+    @_builtins.property
+    def spec(self) -> _spec_pb2.ServiceSpec:
+        """The service to run, in place of the deployed one, which stays unchanged and need not exist. It
+        is checked like a deployment. The project must have its networks, volumes, configs and secrets.
+        """
+
+    @_builtins.property
+    def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """Further labels of the container."""
+
     def __init__(
         self,
         *,
@@ -2689,10 +2718,17 @@ class RunOptions(_message.Message):
         working_dir: _builtins.str = ...,
         without_dependencies: _builtins.bool = ...,
         name: _builtins.str = ...,
+        attach: _builtins.bool = ...,
+        tty: _builtins.bool = ...,
+        stdin: _builtins.bool = ...,
+        spec: _spec_pb2.ServiceSpec | None = ...,
+        with_ports: _builtins.bool = ...,
+        with_aliases: _builtins.bool = ...,
+        labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "entrypoint", b"entrypoint", "environment", b"environment", "name", b"name", "user", b"user", "without_dependencies", b"without_dependencies", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "command", b"command", "entrypoint", b"entrypoint", "environment", b"environment", "labels", b"labels", "name", b"name", "spec", b"spec", "stdin", b"stdin", "tty", b"tty", "user", b"user", "with_aliases", b"with_aliases", "with_ports", b"with_ports", "without_dependencies", b"without_dependencies", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -835,6 +835,7 @@ class TaskSpecEntry(_message.Message):
     ON_UNHEALTHY_FIELD_NUMBER: _builtins.int
     UNAVAILABLE_MAX_FIELD_NUMBER: _builtins.int
     HAS_INGRESS_FIELD_NUMBER: _builtins.int
+    IS_ATTACHED_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -857,6 +858,8 @@ class TaskSpecEntry(_message.Message):
     """Unhealthy replicas that restart at a time. Absent or 0: one."""
     has_ingress: _builtins.bool
     """The cluster's proxies send it requests."""
+    is_attached: _builtins.bool
+    """Its container starts once a client has attached. Nodes before wire_minor 15 get no such tasks."""
     @_builtins.property
     def service(self) -> Global___ServiceKey:
         """The service."""
@@ -900,10 +903,11 @@ class TaskSpecEntry(_message.Message):
         on_unhealthy: _spec_pb2.UnhealthyAction.ValueType | None = ...,
         unavailable_max: _builtins.int | None = ...,
         has_ingress: _builtins.bool = ...,
+        is_attached: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "confinement", b"confinement", "on_unhealthy", b"on_unhealthy", "service", b"service", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "has_ingress", b"has_ingress", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
     _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015

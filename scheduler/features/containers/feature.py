@@ -12,13 +12,7 @@ from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, stream_pb2, types_pb2
 from dray.cluster.node_messages import OpenRelay
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
-from dray.errors import (
-    DrayError,
-    FailedPrecondition,
-    InvalidRequest,
-    NotFound,
-    PeerMisbehaved,
-)
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PeerMisbehaved
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, refuse_unmet_needs
@@ -93,12 +87,12 @@ class ContainerHandlers(RelayHandlers):
         """Run a command in a running container."""
         start = from_proto(opened.start, ExecStart, name="start")
         size_bytes = sum(len(word.encode()) for word in start.command)
-        if not start.command or size_bytes > _COMMAND_BYTES_MAX:
+        if not (start.command or start.attach) or size_bytes > _COMMAND_BYTES_MAX:
             raise InvalidRequest(
                 f"the command has {size_bytes} bytes; it must have 1 to {_COMMAND_BYTES_MAX}",
                 context={"field": "start.command"},
             )
-        assigned = self._resolve_running_task(start.target)
+        assigned = self._resolve_running_task(start.target, may_be_starting=start.attach)
         self._check_may_enter(opened, assigned)
         start = _pin_exec_to_task(start, assigned)
         self._check_access(opened, start)
@@ -245,7 +239,7 @@ class ContainerHandlers(RelayHandlers):
         _check_tenant_access(self._states.current(), self._find_tenant(request), target)
 
     def _resolve_running_task(
-        self, target: TaskTarget, *, with_exited: bool = False
+        self, target: TaskTarget, *, with_exited: bool = False, may_be_starting: bool = False
     ) -> AssignedTask:
         """Return the running task that a target names; with `with_exited`, else one that exited.
 
@@ -258,7 +252,8 @@ class ContainerHandlers(RelayHandlers):
             assigned = state.task_index.find_task(target.task_id)
             if assigned is None or target.project not in ("", assigned.task.slot.project):
                 raise NotFound(f"there is no task {target.task_id}", hint="see `dray ps`")
-            _check_running(state, assigned, f"task {target.task_id}")
+            if not may_be_starting:
+                _check_running(state, assigned, f"task {target.task_id}")
             return assigned
         find_service(state.snapshot, target.project, target.service)
         return _running_task_of_slot(state, target, with_exited=with_exited)

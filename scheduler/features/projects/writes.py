@@ -239,12 +239,15 @@ class ProjectWriteHandlers(Handlers):
     @Rpc("RunService", Right.DEPLOY)
     async def run_service(self, request: cluster_pb2.RunServiceRequest) -> HandlerResult:
         """Start a run of a job, or a one-off run of a service."""
+        refuse_unknown_fields(request.options, name="options")
         options = from_proto(request.options, RunOptions, name="options")
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return runs.run_service(snapshot, request.project, request.service, options, call)
 
-        return await self._writer.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(
+            request, draft, is_large=options.spec is not None or self._needs_thread(request.project)
+        )
 
     @Rpc("StopRun", Right.DEPLOY)
     async def stop_run(self, request: cluster_pb2.StopRunRequest) -> HandlerResult:

@@ -204,6 +204,8 @@ def _build_container_config(
     if entrypoint is not None:
         # [""] clears it; [] would mean the image's.
         body["Entrypoint"] = list(entrypoint) or [""]
+    if request.is_attached:
+        body["StdinOnce"] = True
     if spec.command is not None:
         body["Cmd"] = list(spec.command)
     if spec.healthcheck is not None:

@@ -443,6 +443,7 @@ ROWS = (
         ("HostConfig", "VolumesFrom"),
         ["c1"],
     ),
+    Row("request.is_attached", {"request_is_attached": True}, ("StdinOnce",), True),
     Row(
         "request.has_task_scoped_volumes",
         {"request_has_task_scoped_volumes": True},

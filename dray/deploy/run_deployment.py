@@ -1,0 +1,113 @@
+"""Prepares the cluster for a run of a service as its Compose files describe it now."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+from dray.client import Client
+from dray.compose.mounts.local_mounts import MountSourceKind
+from dray.deploy.deployment import Deployment, add_source_position
+from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
+from dray.deploy.removed import retry_after_removal
+from dray.deploy.run_overrides import RunOverrides
+from dray.deploy.run_plan import plan_run
+from dray.deploy.source import describe_source_change
+from dray.errors import DrayError
+from dray.model import (
+    ConstraintOp,
+    Mount,
+    MountKind,
+    PlacementConstraint,
+    ProjectSource,
+    ServiceSpec,
+)
+from dray.views import ServiceChange
+
+
+class RunDeployment(Deployment):
+    """A deployment of one service's dependencies and image, but not of the service.
+
+    Call `override`, `prepare`, `build_images` and `apply_dependencies` in that order.
+    """
+
+    def compare_source(self, deployed: ProjectSource | None) -> str:
+        """Return a sentence if the project was deployed from other files; else nothing."""
+        return describe_source_change(self.loaded.project.name, deployed, self._source)
+
+    async def override(self, client: Client, overrides: RunOverrides) -> bool:
+        """Apply flags to the service; return whether they tie the run to this host's node."""
+        project, (name,) = self.loaded.project, self._options.services
+        parsed = await asyncio.to_thread(overrides.parse, self._environment)
+        services = {service.name: service for service in project.services}
+        run = overrides.apply(services[name], parsed)
+        mounts = parsed.project.services[0].task.container.mounts
+        binds = [mount for mount in mounts if mount.kind is MountKind.BIND]
+        node: tuple[str, ...] = ()
+        if await asyncio.to_thread(any, map(_needs_this_host, binds)):
+            node = (await fetch_cluster_facts(client, None)).local_node_identifiers
+        if node:
+            here = PlacementConstraint("node.id", ConstraintOp.EQUAL, node[1])
+            constraints = (*run.placement.constraints, here)
+            run = replace(run, placement=replace(run.placement, constraints=constraints))
+        # `-v shop_data:/data` names the project's volume `data`.
+        keys = {volume.name: volume.key for volume in project.volumes}
+        keys |= {volume.key: volume.key for volume in project.volumes}
+        mounts = tuple(
+            replace(mount, source=keys.get(mount.source, mount.source))
+            for mount in run.task.container.mounts
+        )
+        container = replace(run.task.container, mounts=mounts)
+        services[name] = replace(run, task=replace(run.task, container=container))
+        added = tuple(volume for volume in parsed.project.volumes if volume.key not in keys)
+        self.loaded = replace(
+            self.loaded,
+            project=replace(
+                project, services=tuple(services.values()), volumes=project.volumes + added
+            ),
+            local_sources=self.loaded.local_sources | {mount.source for mount in binds},
+        )
+        return bool(node)
+
+    def list_orphans(self) -> tuple[str, ...]:
+        """Return the deployed services that the files do not have."""
+        return self.loaded.list_orphans(self._deployed)
+
+    async def apply_dependencies(
+        self, client: Client, *, may_update: bool, remove_orphans: bool
+    ) -> tuple[ServiceSpec, tuple[ServiceChange, ...]]:
+        """Deploy what the run needs, without waiting; return its spec and what has changed."""
+        orphans = self.list_orphans()
+        try:
+            project, credentials = await self._send_images(client)
+            plan = plan_run(
+                project, self._options.services[0], self._deployed, may_update=may_update
+            )
+            response = await retry_after_removal(
+                client,
+                self._output,
+                project.name,
+                self._options.timeout_s,
+                lambda: client.apply_project(
+                    plan.project,
+                    is_partial=True,
+                    removed=[f"services.{name}" for name in orphans if remove_orphans],
+                    registry_credentials=credentials,
+                    source=None if self._deployed else self._source,
+                    orphans=orphans,
+                ),
+            )
+        except DrayError as error:
+            add_source_position(error, self.loaded)
+            raise
+        for warning in response.header.warnings:
+            self._output.warn(f"warning: {warning}")
+        return plan.service, response.services
+
+
+def _needs_this_host(mount: Mount) -> bool:
+    """Return whether no read-only copy can stand in for a bind mount."""
+    source = read_mount_source(mount.source)
+    if source.kind is MountSourceKind.OTHER:  # such as Docker's socket, which every node has
+        return False
+    return source.files is None or not (mount.read_only or source.files.get("") is not None)
