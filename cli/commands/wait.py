@@ -49,11 +49,11 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 async def _wait_for_exits(client: Client, context: Context, project: str, names: list[str]) -> int:
     """Wait for one exit of each replica that runs or is about to."""
-    from dray.cli.commands.stop import fetch_services
+    from dray.cli.lifecycle import fetch_services, select_services
     from dray.cli.wait.exited import ExitPoller, fetch_tasks
     from dray.deploy.rollout.exits import ExitTracker, find_exit, has_ended
 
-    services = await fetch_services(client, project, names)
+    services = select_services(project, await fetch_services(client, project), names)
     revisions = {name: _select_revision(service) for name, service in services.items()}
     earlier = await fetch_tasks(client, project)
     tasks = [task for task in earlier if task.slot.service in names and not task.is_replaced]
