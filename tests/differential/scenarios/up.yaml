@@ -32,13 +32,13 @@ up-exit-code-from-runs-tests-and-migration-again:
   compose:
     services:
       db: *slow
-      migrate: {<<: *box, command: [sh, -c, "echo migrate >> /d/log"], volumes: ["d:/d"], depends_on: {db: *healthy}}
+      migrate: {<<: *box, command: [sh, -c, "echo migrate >> /d/log"], volumes: ["data:/d"], depends_on: {db: *healthy}}
       tests:
         <<: *box
         command: [sh, -c, "echo tests >> /d/log; n=$$(wc -l < /d/log); echo out:$$n; exit $$((n - 2))"]
-        volumes: ["d:/d"]
+        volumes: ["data:/d"]
         depends_on: {migrate: *completed}
-    volumes: {d: {}}
+    volumes: {data: {}}
   files: *ci
   steps:
     - compose up --exit-code-from tests tests | grep -o 'out:.*' && bash ci --exit-code-from tests tests
@@ -46,9 +46,9 @@ up-exit-code-from-runs-tests-and-migration-again:
 up-exit-code-from-waits-for-the-stopped-database-again:
   compose:
     services:
-      db: {<<: *slow, command: [sh, -c, "rm -f /ready; sleep 3; echo db >> /d/log; touch /ready; exec sleep 9999"], volumes: ["d:/d"]}
-      tests: {<<: *box, command: [sh, -c, "echo tests >> /d/log"], volumes: ["d:/d"], depends_on: {db: *healthy}}
-    volumes: {d: {}}
+      db: {<<: *slow, command: [sh, -c, "rm -f /ready; sleep 3; echo db >> /d/log; touch /ready; exec sleep 9999"], volumes: ["data:/d"]}
+      tests: {<<: *box, command: [sh, -c, "echo tests >> /d/log"], volumes: ["data:/d"], depends_on: {db: *healthy}}
+    volumes: {data: {}}
   files: *ci
   steps:
     - compose up --exit-code-from tests >&2 && bash ci --exit-code-from tests
@@ -256,9 +256,9 @@ up-waits-for-every-replica-of-a-dependency:
         <<: *slow
         scale: 2
         command: [sh, -c, "mkdir /d/first || sleep 8; echo db >> /d/log; touch /ready; exec sleep 9999"]
-        volumes: ["d:/d"]
-      web: {<<: *box, command: [sh, -c, "echo web >> /d/log; exec sleep 9999"], volumes: ["d:/d"], depends_on: {db: *healthy}}
-    volumes: {d: {}}
+        volumes: ["data:/d"]
+      web: {<<: *box, command: [sh, -c, "echo web >> /d/log; exec sleep 9999"], volumes: ["data:/d"], depends_on: {db: *healthy}}
+    volumes: {data: {}}
   steps:
     - compose up --wait
 
@@ -269,9 +269,9 @@ up-restarts-dependents-that-ask-for-it:
       web:
         <<: *box
         command: [sh, -c, "echo start >> /d/log; exec sleep 9999"]
-        volumes: ["d:/d"]
+        volumes: ["data:/d"]
         depends_on: {db: {condition: service_started, restart: true}}
-    volumes: {d: {}}
+    volumes: {data: {}}
   steps:
     - compose up --wait
     - V=2 compose up --wait >&2 && compose down >&2
