@@ -18,11 +18,13 @@ class AbortPolicy:
     Attributes:
         monitored: The services whose exits count.
         prerequisites: Jobs that other services wait for; their success is no reason to abort.
+        required: Those of them whose failure always aborts, although the cluster retries them.
         code_from: The service whose exit code is returned; empty: the first one that aborts.
     """
 
     monitored: frozenset[str]
     prerequisites: frozenset[str] = frozenset()
+    required: frozenset[str] = frozenset()
     code_from: str = ""
     on_exit: bool = False
     on_failure: bool = False
@@ -31,6 +33,8 @@ class AbortPolicy:
         """Return the first exit that stops the services."""
         expected = self.prerequisites - {self.code_from}
         for ended in exits:
+            if ended.status and ended.slot.service in self.required:
+                return ended
             if ended.status:
                 aborts = self.on_exit or self.on_failure
             else:
@@ -42,6 +46,8 @@ class AbortPolicy:
     def choose_exit_code(self, exits: Sequence[ContainerExit]) -> int:
         """Return the command's exit code after these exits."""
         cause = self.find_cause(exits)
+        if cause is not None and cause.slot.service in self.required - {self.code_from}:
+            return 1
         if self.code_from:
             codes = [ended.status for ended in exits if ended.slot.service == self.code_from]
             if not codes:

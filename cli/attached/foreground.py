@@ -149,11 +149,13 @@ def _select_services(
     shown = names if args.attach_dependencies else args.services or names
     attached = set(args.attach) or {n for n in shown if config.get(n, {}).get("attach", True)}
     attached -= set(args.no_attach)
-    awaited = {dependency.service for spec in specs for dependency in spec.depends_on}
+    jobs = {spec.name for spec in specs if spec.mode.kind in JOB_KINDS}
+    awaited = [other for spec in specs for other in spec.depends_on if other.service in jobs]
     on_failure = args.abort_on_container_failure
     return tuple(sorted(attached)), AbortPolicy(
         frozenset((*(args.services or attached or names), *code_from)) & names,
-        frozenset(spec.name for spec in specs if spec.mode.kind in JOB_KINDS) & awaited,
+        frozenset(job.service for job in awaited),
+        frozenset(job.service for job in awaited if job.required),
         args.exit_code_from or "",
         on_exit=args.abort_on_container_exit or (bool(code_from) and not on_failure),
         on_failure=on_failure,

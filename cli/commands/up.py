@@ -281,10 +281,33 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         context.out.flush()
         if args.detach:
             context.warn("did not wait for the containers to start; --wait does")
+        else:
+            await _wait_for_orphans(client, context, project.name, reply, args.timeout)
         await deployment.warn_if_unprotected(client, wait=not args.detach)
         if proxies is None or args.detach:
             return status
         return await ingress_on_demand.wait_for_proxies(client, context, proxies, args.timeout)
+
+
+async def _wait_for_orphans(
+    client: Client, context: Context, project: str, reply: ApplyProjectResponse, timeout_s: float
+) -> None:
+    """Wait until the containers of removed services are gone, or warn that they are not."""
+    import asyncio
+
+    from dray.cli.console.status_line import StatusLine
+    from dray.deploy.removed import wait_until_tasks_gone
+    from dray.views import ChangeKind
+
+    names = [change.service for change in reply.services if change.kind is ChangeKind.REMOVED]
+    if not names:
+        return
+    try:
+        async with asyncio.timeout(timeout_s):
+            with StatusLine(context.err) as line:
+                await wait_until_tasks_gone(client, project, names, line.show)
+    except TimeoutError:
+        context.warn(f"warning: {', '.join(names)}: still being removed after {timeout_s:g} s")
 
 
 async def _warn_about_completed_services(

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.deploy.rollout.exits import ContainerExit, ExitTracker, has_ended
 from dray.errors import FailedPrecondition, NotFound, Unavailable
 from dray.model import DependencyCondition
+from dray.utils.polling import poll
 from dray.views import RolloutState, Service, SlotState, Task
 
 if TYPE_CHECKING:
@@ -51,22 +51,20 @@ class ExitPoller:
     async def poll(self) -> list[ContainerExit]:
         """Pause briefly, and return the exits since the last poll; outlasts a failover."""
         clock = self._client.clock
-        deadline_s = clock.monotonic_s() + OUTAGE_TIMEOUT_S
-        while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
+        await clock.sleep(POLL_INTERVAL_S)
+        async for _ in poll(clock, POLL_INTERVAL_S, OUTAGE_TIMEOUT_S):
             try:
                 tasks = await fetch_tasks(self._client, self._project)
                 services = (await self._client.list_services(self._project)).services
             except NotFound:
                 services = ()
             except Unavailable:
-                if clock.monotonic_s() > deadline_s:
-                    raise
                 continue
             by_name = {service.record.spec.name: service for service in services}
             self.services = {name: by_name[name] for name in self._revisions if name in by_name}
             self.tasks = [t for t in tasks if not t.is_replaced and t.slot.service in self.services]
             return self._tracker.observe(tasks, clock.monotonic_s())
+        raise Unavailable("the cluster has stopped reporting on the project")
 
     def list_active(self, names: Collection[str]) -> set[str]:
         """Return those of some services that run, or have yet to."""

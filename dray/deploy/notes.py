@@ -129,7 +129,21 @@ def list_lifecycle_notes(
         if not ((written.get("deploy") or {}).get("restart_policy") or {}).get("condition")
     ]
     hooked = [service.name for service in new if service.task.container.pre_stop]
+    jobs = {  # those that only `service_completed_successfully` has made jobs
+        service.name: service.task.restart
+        for service in new
+        if service.mode.kind in JOB_KINDS and not service.dray.schedule
+        if (written := config["services"].get(service.name))
+        if not (written.get("deploy") or {}).get("mode")
+    }
+    retried = [
+        name
+        for name, policy in jobs.items()
+        if policy.always_restarts(is_success=False) and not config["services"][name].get("restart")
+    ]
     notes = {
+        "these services are jobs, whose containers are removed when they end": list(jobs),
+        'without `restart: "no"`, these jobs are retried until they succeed': retried,
         "with `deploy:` in the file, these services always restart, as in Swarm": restarting,
         "pre_stop also runs when these services are updated, moved or scaled down": hooked,
     }

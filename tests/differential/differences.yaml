@@ -27,6 +27,18 @@ completed-services-do-not-run-again:
   reason: an unchanged file changes nothing
   says: not run again
 
+job-container-is-removed:
+  compose: keeps the exited container of a service that others wait for to complete
+  dray: removes it, and keeps its exit code and logs
+  reason: the result must outlive the node
+  says: containers are removed when they end
+
+failed-job-is-retried:
+  compose: "`up` fails when such a service fails"
+  dray: 'retries it, unless it has `restart: "no"`; in the foreground, `up` fails at once'
+  reason: deployed migrations rely on it to outlast a database's start
+  says: retried until they succeed
+
 completed-job-does-not-abort:
   compose: "`--abort-on-container-exit` and `--exit-code-from` also abort when a migration succeeds"
   dray: goes on after a job that other services wait for

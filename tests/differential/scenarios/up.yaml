@@ -93,7 +93,7 @@ up-exit-code-from-fails-if-the-tests-cannot-start:
 up-abort-on-container-exit-stops-the-others:
   compose: {services: {db: *idle, tests: {<<: *tests, depends_on: [db]}}}
   steps:
-    - CODE=3 compose up --abort-on-container-exit >&2; echo $?; compose ps -q; compose down >&2
+    - CODE=3 compose up -t 1 --abort-on-container-exit >&2; echo $?; compose ps -q; compose down >&2
 
 up-abort-on-container-failure-outlasts-a-success:
   compose:
@@ -136,7 +136,8 @@ up-attaches-without-old-lines:
 up-in-the-foreground-stops-on-ctrl-c:
   compose:
     services:
-      web: {<<: *box, command: [sh, -c, "trap 'echo out:bye; exit' TERM; echo out:hi; sleep 9999 & wait"]}
+      web: {<<: *box, command: [sh, -c, "trap 'echo bye > /d/log; exit' TERM; echo out:hi; sleep 9999 & wait"], volumes: ["data:/d"]}
+    volumes: {data: {}}
   steps:
     - |
       set -m
@@ -244,8 +245,8 @@ up-starts-in-the-order-of-conditions:
   compose:
     services:
       db: *slow
-      migrate: {<<: *tests, depends_on: {db: *healthy}}
-      web: {<<: *idle, depends_on: {migrate: *completed}}
+      api: {<<: *slow, depends_on: {db: *healthy}}
+      web: {<<: *idle, depends_on: [api]}
   steps:
     - {do: compose up --wait, order: true}
 
@@ -278,8 +279,10 @@ up-restarts-dependents-that-ask-for-it:
 
 up-fails-with-a-failed-migration:
   compose: {services: {migrate: *tests, web: {<<: *idle, depends_on: {migrate: *completed}}}}
+  files: {<<: *ci, once.yaml: {services: {migrate: {restart: "no"}}}}
   steps:
-    - CODE=3 compose up --wait >&2; echo $?; compose ps -q web; compose up --wait >&2
+    - CODE=3 bash ci --exit-code-from web web
+    - CODE=3 COMPOSE_FILE=compose.yaml:once.yaml bash ci --wait
 
 up-goes-on-without-optional-dependencies:
   compose:
@@ -369,7 +372,9 @@ up-keeps-what-has-completed-or-served:
     services:
       migrate: *tests
       web: {<<: *slow, command: [sh, -c, "${DO:-touch /ready; sleep 9999}"], depends_on: {migrate: *completed}}
+  files: *ci
   steps:
-    - compose up --wait
+    - {do: CODE=3 bash ci --wait --wait-timeout 15, differs: {failed-job-is-retried: [exit]}}
+    - {do: compose up --wait, differs: {job-container-is-removed: [containers]}}
     - {do: compose up --wait, differs: {completed-services-do-not-run-again: [containers]}}
     - {do: DO=false compose up --wait --no-deps web, differs: {failed-update-is-rolled-back: [exit, containers]}}

@@ -78,7 +78,8 @@ FROM_TESTS = {"code_from": "tests", "on_exit": True}
     ("flags", "codes", "cause", "status"),
     [
         (FROM_TESTS, {"job": 0, "other": 1, "tests": 0}, "tests", 0),
-        (FROM_TESTS, {"job": 2}, "job", 143),
+        (FROM_TESTS, {"db": 0}, "db", 143),
+        ({**FROM_TESTS, "required": {"other"}}, {"other": 2}, "other", 1),
         (FROM_TESTS, {"tests": None}, "tests", 1),
         ({"on_exit": True}, {"db": 3, "tests": 4}, "db", 3),
         ({"code_from": "tests", "on_failure": True}, {"tests": 0, "db": 3}, "db", 3),
