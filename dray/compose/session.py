@@ -72,7 +72,7 @@ class LoadSession:
         malformed_env_fallback: The environment if the project's `.env` is malformed.
         project_name: The project's name, once it is known.
         job_names: Names of the services that files have under `jobs:`.
-        env_warnings: Values of env files that refer to variables which are not set.
+        env_warnings: Unset variables in env files, and a `$PWD` that suggests another name.
         redactor: Knows where confidential values were used.
         local_sources: Bind mount sources that were written relative to this host.
         resolver: Decrypts files and runs commands; None: both are refused.

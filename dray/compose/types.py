@@ -96,6 +96,7 @@ class LoadRequest:
         secret_scope: What is decrypted or fetched.
         applied_variables: The `COMPOSE_*` variables that the caller has applied itself.
         warnings: Warnings about the choice of the files; they are passed on to `Loaded.warnings`.
+        directory_link: The symbolic link through which the user entered the project directory.
     """
 
     files: tuple[str, ...]
@@ -110,6 +111,7 @@ class LoadRequest:
     secret_scope: SecretScope = SecretScope.ALL
     applied_variables: frozenset[str] = frozenset()
     warnings: tuple[Problem, ...] = ()
+    directory_link: str = ""
 
 
 @dataclass(frozen=True, slots=True, order=True)

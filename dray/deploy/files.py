@@ -16,7 +16,7 @@ from dray.compose import FileSystem, LoadRequest, Problem, SecretResolver
 from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError, parse_env_file
 from dray.compose.variables import PROCESS_VARIABLES
 from dray.errors import UsageError
-from dray.files import STANDARD_INPUT
+from dray.files import STANDARD_INPUT, DiskFiles
 from dray.model import string_map
 
 DEFAULT_FILE_NAMES: Final = (
@@ -91,6 +91,9 @@ def build_load_request(
     profiles = selection.profiles or [
         name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")
     ]
+    entered = environment.get("PWD", "") if isinstance(files, DiskFiles) else ""
+    base = directory or os.path.dirname(_make_absolute_path(folder, paths[0]))
+    is_linked = os.path.islink(entered) and os.path.realpath(entered) == base
     return LoadRequest(
         files=tuple(_make_absolute_path(folder, path) for path in paths),
         project_name=selection.project_name or environment.get("COMPOSE_PROJECT_NAME") or None,
@@ -103,6 +106,7 @@ def build_load_request(
         allow_ignored=selection.allow_ignored,
         applied_variables=applied_variables,
         warnings=tuple(warnings),
+        directory_link=entered if is_linked else "",
     )
 
 

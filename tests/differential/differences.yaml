@@ -139,10 +139,10 @@ some-variables-have-no-effect:
   says: "COMPOSE_\\w+: has no effect"
 
 ambiguous-files:
-  compose: prefers `compose.override.yml` to `.yaml`; with `-f - -f DIR/FILE`, DIR is the project directory
-  dray: prefers `.yaml` and the working directory, with a warning
+  compose: prefers `compose.override.yml` to `.yaml`; with `-f - -f DIR/FILE`, DIR is the project directory; names a project after a symbolic link to its directory
+  dray: prefers `.yaml`, the working directory and the link's target, with a warning
   reason: another choice would change deployed projects
-  says: is used, and not|the project directory is
+  says: is used, and not|the project directory is|after the link
 
 
 # --- names, and what a container sees ---

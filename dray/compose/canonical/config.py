@@ -292,6 +292,10 @@ def _resolve_project_name(
     if not name:
         problems.add(mark, "name", "the project has no name", "set one with --project-name")
         return _FALLBACK_PROJECT_NAME
+    link = normalise_project_name(posixpath.basename(request.directory_link))
+    if not declared and link not in ("", name):
+        message = f"the project is named {name} after its directory, not {link} after the link"
+        session.env_warnings[Problem(None, "", message, "set `name:` in the file")] = None
     return name
 
 

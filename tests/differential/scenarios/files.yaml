@@ -185,3 +185,4 @@ file-choices-that-would-replace-containers:
     - {do: cd both && compose config --images, differs: {ambiguous-files: [stdout]}}
     - do: "echo 'services: {}' | compose -f both/compose.yaml -f - config | grep ^name"
       differs: {ambiguous-files: [stdout]}
+    - {do: ln -s both current && cd current && compose config | grep ^name, differs: {ambiguous-files: [stdout]}}
