@@ -99,6 +99,8 @@ async def _copy_files(
                 f"standard input can be copied to one replica, and {name} has {len(tasks)}",
                 hint="choose one with --index",
             )
+        if args.archive and not is_out:
+            context.warn("note: files keep their local owner, whichever user the container has")
         reporting = replace(context, out=context.err)  # as Compose does
         for task in tasks:
             options = CopyOptions(task, path, args.archive, follow_links=args.follow_link)

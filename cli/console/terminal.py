@@ -147,7 +147,7 @@ async def run_attached(client: Client, start: ExecStart) -> int:
     """
     async with (
         client.exec(start) as session,
-        AttachedTerminal(session, is_raw=start.tty) as terminal,
+        AttachedTerminal(session, is_raw=start.tty, has_input=start.stdin) as terminal,
     ):
         return await terminal.copy_output(session.output())
 

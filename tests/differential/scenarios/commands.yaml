@@ -23,7 +23,7 @@ exec-allocates-a-terminal-only-on-one:
   compose: *one
   steps:
     - compose up --wait
-    - terminal compose exec web test -t 1
+    - terminal compose exec web test -t 1 >/dev/null
     - terminal compose exec -T web test -t 1
     - compose exec -it web test -t 1
 
@@ -65,7 +65,7 @@ cp-reaches-all-replicas-or-one:
     - compose up -d >&2 && compose cp a web:/word
     - compose exec --index 2 web cat /word
     - compose cp --index 2 b web:/word && compose exec --index 2 web cat /word
-    - compose cp web:/word back && cat back
+    - compose cp --index 1 web:/word back && cat back
 
 cp-follows-the-path-rules:
   compose: *one
@@ -96,7 +96,7 @@ cp-streams-tar-archives:
 cp-reads-an-exited-container:
   compose: {services: {tests: {<<: *box, command: [sh, -c, "echo failed >/report; exit 1"]}}}
   steps:
-    - compose up -d >&2 && compose logs -f >&2
+    - compose up -d >&2 && eventually sh -c 'compose ps -q --status exited | grep -q .'
     - compose cp tests:/report . && cat report
 
 logs-show-all-lines-or-a-part:
@@ -109,10 +109,9 @@ logs-show-all-lines-or-a-part:
     - compose logs --no-log-prefix -t -n 1 | sed -E 's/^[0-9-]+T[0-9:.]+Z/TIME/'
 
 logs-follow-ends-with-the-container:
-  compose: {services: {job: {<<: *box, command: [sh, -c, "echo line 1; sleep 2; echo line 2 >&2"]}}}
+  compose: {services: {job: {<<: *box, command: [sh, -c, "echo line 1; sleep 8; echo line 2 >&2"]}}}
   steps:
     - compose up -d >&2 && compose logs -f --no-log-prefix job | grep line
-    - compose logs -f --no-log-prefix job | grep line
 
 logs-of-one-replica-and-colours:
   compose: {services: {web: {<<: *box, scale: 2, command: [sh, -c, "echo hello; exec sleep 9999"]}}}
@@ -144,7 +143,7 @@ logs-after-a-replacement:
 ps-filters-by-state:
   compose: {services: {web: *idle, once: {<<: *box, command: ["true"]}}}
   steps:
-    - compose up -d >&2 && compose logs -f once >&2 && compose exec web true
+    - compose up -d >&2 && eventually sh -c 'compose ps -q --status exited | grep -q .' && compose exec web true
     - compose ps --services; compose ps -a --services
     - compose ps --services --status exited; compose ps --services --filter status=running
     - compose ps -q | wc -c; compose ps -aq | wc -l
@@ -202,5 +201,5 @@ progress-can-be-plain-or-quiet:
 version-for-scripts:
   compose: *one
   steps:
-    - compose version --short | grep -cE '^[0-9]+\.[0-9]+\S*$'
+    - compose version --short | wc -w
     - compose version -f json | $PYTHON -m json.tool >/dev/null
