@@ -71,6 +71,7 @@ class ContainerNetwork:
         mac_address: Hardware address; empty: Docker's choice.
         resolv_conf: File on the node to mount as /etc/resolv.conf; empty: Docker's own.
         ports: Ports that Docker forwards.
+        nameserver: Where Docker's resolver at 127.0.0.11 forwards to first; empty: its default.
     """
 
     name: str = "none"
@@ -79,6 +80,7 @@ class ContainerNetwork:
     mac_address: str = ""
     resolv_conf: str = ""
     ports: tuple[HostPortBinding, ...] = ()
+    nameserver: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +103,7 @@ class ContainerRequest:
             task.
         is_job: Its output may be its result, so its log is rotated much later by default.
         is_attached: Its standard input ends with that of its first attachment.
+        reserved_memory_bytes: Memory that the kernel reclaims last; 0: none.
     """
 
     name: str
@@ -115,6 +118,7 @@ class ContainerRequest:
     has_task_scoped_volumes: bool = False
     is_job: bool = False
     is_attached: bool = False
+    reserved_memory_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
