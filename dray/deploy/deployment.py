@@ -16,6 +16,7 @@ from dray.client import Client, Write
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
 from dray.compose.variables import is_enabled
+from dray.deploy.container_notes import list_container_warnings
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_command import order_builds_by_dependency
 from dray.deploy.images.image_pins import pin_images
@@ -136,6 +137,11 @@ class Deployment:
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
         self.loaded = _select_services(self._options, loaded)
+        deployed = {service.name for service in self._deployed.services} if self._deployed else ()
+        for warning in await asyncio.to_thread(
+            list_container_warnings, self.loaded, deployed, self._environment
+        ):
+            self._output.warn(f"warning: {warning}")
         return describe_source_change(name, old_source, self._source)
 
     @property

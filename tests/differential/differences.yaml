@@ -147,6 +147,30 @@ ambiguous-files:
 
 # --- names, and what a container sees ---
 
+service-name-is-a-vip:
+  compose: resolves a service's name to the addresses of its running containers
+  dray: resolves it to [one virtual IP](../concepts/service-discovery.md#names), and `tasks.NAME` to the containers
+  reason: a client that resolved the name once keeps working across updates
+  says: resolves to one virtual IP
+
+client-proxies-are-not-passed:
+  compose: passes the `proxies` of Docker's `config.json` to containers as variables
+  dray: warns; set them under `environment`
+  reason: containers would be replaced whenever another user deploys
+  says: do not get the proxies
+
+empty-command-is-empty:
+  compose: "runs the image's command for `command: []`"
+  dray: runs only the image's entrypoint, and warns
+  reason: the Compose Specification says so, and deployed services may rely on it
+  says: empty command of
+
+file-mode-is-not-copied:
+  compose: mounts the `file` of a config or secret with its owner and mode
+  dray: applies `uid`, `gid` and `mode` (0444), and warns if the file is executable
+  reason: nodes get the content, as in Swarm
+  says: is executable here
+
 
 # --- files on other nodes ---
 
