@@ -16,7 +16,7 @@ from dray.cli.compose.local_project import (
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.lifecycle import fetch_services, select_services
-from dray.errors import FailedPrecondition, NotFound, Unimplemented
+from dray.errors import NotFound, Unimplemented
 
 if TYPE_CHECKING:
     from dray.client import Client, Write
@@ -75,6 +75,7 @@ async def _remove_project_or_services(
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
+        kept: set[str] = set()
         if local is not None:
             deployed = select_services(project, await fetch_services(client, project), names, local)
             if not deployed and (names or not await _ensure_project(client, args, local)):
@@ -83,11 +84,13 @@ async def _remove_project_or_services(
             names = [name for name in names if name in deployed]
             if not names:
                 specs = [service.record.spec for service in deployed.values()]
-                await _check_unselected(client, args, context, local, specs)
+                kept = await _check_unselected(client, args, context, local, specs)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project, names or None)
         hooks = await HookWatch.begin(client, project)
         if names:
             status = await _remove_services_and_wait(client, args, context, project, names, write)
+        elif local is not None and kept:
+            status = await _remove_with_selected_volumes(client, args, context, local, write)
         else:
             status = await _remove_project_and_wait(client, args, context, project, write)
         status = status or await check_tasks_stopped(client, context, tasks)
@@ -97,25 +100,38 @@ async def _remove_project_or_services(
         return status or hook_status
 
 
-async def _ensure_project(client: Client, args: argparse.Namespace, local: Loaded) -> bool:
-    """Return whether there is a project to remove.
+async def _remove_with_selected_volumes(
+    client: Client, args: argparse.Namespace, context: Context, local: Loaded, write: Write
+) -> ExitCode:
+    """Remove the project, then the volumes that the selected services mount."""
+    project = local.project.name
+    without_volumes = argparse.Namespace(volumes=False, detach=False, timeout=args.timeout)
+    if status := await _remove_project_and_wait(client, without_volumes, context, project, write):
+        return status
+    await _store_selected_volumes(client, local)
+    return await _remove_project_and_wait(client, args, context, project, write)
 
-    For `-v` after an earlier `down`, it is first stored again with only its volumes, so that the
-    leader removes them by the usual rules.
-    """
+
+async def _ensure_project(client: Client, args: argparse.Namespace, local: Loaded) -> bool:
+    """Return whether there is a project to remove; for `-v`, also after an earlier `down`."""
+    try:
+        await client.get_project(local.project.name, with_environment=False)
+    except NotFound:
+        if not args.volumes:
+            return False
+        await _store_selected_volumes(client, local)
+    return True
+
+
+async def _store_selected_volumes(client: Client, local: Loaded) -> None:
+    """Store a removed project with only its volumes, so that the leader's rules remove them."""
     from dray.client import Write
     from dray.model import ProjectSpec
 
     project = local.project
-    try:
-        await client.get_project(project.name, with_environment=False)
-    except NotFound:
-        if not args.volumes:
-            return False
-        mounted = _list_volume_keys(project.services)
-        volumes = tuple(v for v in project.volumes if v.key in mounted and not v.external)
-        await client.apply_project(ProjectSpec(project.name, volumes=volumes), Write(if_revision=0))
-    return True
+    mounted = _list_volume_keys(project.services)
+    volumes = tuple(v for v in project.volumes if v.key in mounted and not v.external)
+    await client.apply_project(ProjectSpec(project.name, volumes=volumes), Write(if_revision=0))
 
 
 async def _check_unselected(
@@ -124,8 +140,8 @@ async def _check_unselected(
     context: Context,
     local: Loaded,
     deployed: list[ServiceSpec],
-) -> None:
-    """Name the services that `docker compose` would keep, and refuse to delete such volumes."""
+) -> set[str]:
+    """Name what `docker compose` would keep, and return the keys of such volumes."""
     from dray.compose.variables import is_enabled
 
     unselected = list_unselected(local, deployed)
@@ -136,13 +152,14 @@ async def _check_unselected(
         unselected = [spec for spec in unselected if spec.name in local.declared_services]
     else:
         flags.append("--remove-orphans")
-    if args.volumes and flags and (keys := await _find_unselected_volumes(client, local)):
-        raise FailedPrecondition(
-            f"-v would delete volume {min(keys)}, which no service of the file and its active "
-            "profiles uses; nothing was removed",
-            hint=f"add {' '.join(flags)} to delete it too, or leave out -v",
-        )
     warn_about_unselected(context, "down", unselected)
+    kept = await _find_unselected_volumes(client, local) if args.volumes and flags else set()
+    if kept:
+        context.warn(
+            f"note: -v keeps volumes that no active service of the file uses, unless you add "
+            f"{' '.join(flags)}: {', '.join(sorted(kept))}"
+        )
+    return kept
 
 
 async def _find_unselected_volumes(client: Client, local: Loaded) -> set[str]:

@@ -92,9 +92,9 @@ pre-stop-always-runs:
   says: pre_stop also runs
 whole-project-is-affected:
   compose: "`down`, `stop`, `start` and `restart` skip orphans and inactive profiles"
-  dray: includes and names them; `down -v` refuses to delete their named volumes
+  dray: includes and names them; `down -v` keeps their named volumes
   reason: these commands act on the deployed project, and scripts rely on that
-  says: includes orphans and services of inactive|-v would delete
+  says: includes orphans and services of inactive
 anonymous-volumes-survive-down:
   compose: "`up` after `down` creates new anonymous volumes"
   dray: "[reuses them](../guides/volumes.md#anonymous-volumes)"

@@ -153,8 +153,8 @@ down-without-the-profile:
   steps:
     - compose --profile tools up --wait
     - compose exec tool touch /data/rows
-    - {do: compose down -v, differs: {whole-project-is-affected: [exit, containers]}}
-    - {do: compose down, differs: {whole-project-is-affected: [containers]}}
+    - {do: compose down -v, differs: {whole-project-is-affected: [containers]}}
+    - compose run --rm tool ls /data
 
 down-removes-orphans-on-request:
   compose: *pair
