@@ -60,3 +60,13 @@ async def test_services_of_inactive_profiles_are_no_orphans(tmp_path):
             before = await deploy(made, tmp_path, "--profile", "debug", more="old: {image: old}")
             after = await deploy(made, tmp_path, "--remove-orphans", *names)
             assert before.keys() - after.keys() == {"old"}
+
+
+async def test_a_new_job_is_explained_once(tmp_path, capsys):
+    """Compose would neither retry it nor remove its container."""
+    more = "app: {image: app, depends_on: {web: {condition: service_completed_successfully}}}"
+    async with cluster() as made:
+        await with_nodes(made, 1)
+        await deploy(made, tmp_path, more=more)
+        await deploy(made, tmp_path, more=more)
+    assert capsys.readouterr().err.count("retried until they succeed: web") == 1
