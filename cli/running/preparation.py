@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -14,12 +13,21 @@ from dray.cli.command_line.targets import parse_target
 from dray.cli.context import Context
 from dray.convert.wire import ATTACH_WIRE_MINOR
 from dray.errors import InvalidCompose, NotFound, Unimplemented, UsageError
-from dray.model import ProjectSource, ServiceSpec
+from dray.model import DependencyCondition, ProjectSource, ServiceSpec
 from dray.views import ChangeKind
 
 if TYPE_CHECKING:
     from dray.client import Client
     from dray.deploy.run_deployment import RunDeployment
+
+
+@dataclass(frozen=True, slots=True)
+class AwaitedDependency:
+    """A condition that a revision of a service has to meet before the run starts."""
+
+    service: str
+    condition: DependencyCondition
+    revision: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +37,7 @@ class PreparedRun:
     Attributes:
         can_attach: No part of the cluster is too old for that.
         is_from_files: Otherwise `spec` is the deployed service.
-        dependencies: The revisions of the required ones that were applied, by service.
+        dependencies: The required ones, also indirect ones.
         is_tied_here: It mounts a path of this host, and can run on no other node.
     """
 
@@ -37,7 +45,7 @@ class PreparedRun:
     spec: ServiceSpec
     can_attach: bool = True
     is_from_files: bool = False
-    dependencies: Mapping[str, int] = field(default_factory=dict)
+    dependencies: tuple[AwaitedDependency, ...] = ()
     is_tied_here: bool = False
 
 
@@ -56,8 +64,8 @@ def prepare_run(args: argparse.Namespace, context: Context) -> PreparedRun:
     if "/" not in args.target or needs_files:
         try:
             deployment = _load_files(args, context)
-        except UsageError as error:  # there is no file, or it lacks the service
-            if needs_files:
+        except UsageError as error:
+            if needs_files or not error.message.startswith("there is no "):  # file, or service
                 raise
             problem = error
     name = args.target.rpartition("/")[2]
@@ -161,15 +169,13 @@ def _deploy_dependencies(
         if change.kind not in (ChangeKind.UNCHANGED, ChangeKind.KEPT) and not args.quiet:
             context.warn(f"{change.service}: {change.kind.name.lower()}")
     project = deployment.loaded.project
-    required = {
-        dependency.service
+    revisions = {change.service: change.revision for change in changes}
+    required = tuple(
+        AwaitedDependency(dependency.service, dependency.condition, revisions[dependency.service])
         for service in project.services
         for dependency in service.depends_on
-        if dependency.required and not args.no_deps
-    }
-    revisions = {
-        change.service: change.revision for change in changes if change.service in required
-    }
+        if dependency.required and dependency.service in revisions
+    )
     return PreparedRun(
-        project.name, spec, is_from_files=True, dependencies=revisions, is_tied_here=is_tied_here
+        project.name, spec, is_from_files=True, dependencies=required, is_tied_here=is_tied_here
     )

@@ -9,20 +9,21 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.console.status_line import StatusLine
 from dray.errors import FailedPrecondition
-from dray.model import AttemptState
+from dray.model import AttemptState, DependencyCondition, Health
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import SlotState, Task, WatchKind
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
-    from dray.cli.running.preparation import PreparedRun
+    from dray.cli.running.preparation import AwaitedDependency, PreparedRun
     from dray.client import Client
 
+ATTEMPTS_MAX: Final = 3  # of a dependency that is retried
 PATIENCE_S: Final = 3.0  # a reason that passes sooner is neither shown nor acted on
 
 
-async def watch_run(client: Client, project: str, name: str) -> AsyncGenerator[Task, None]:
-    """Yield the changes of a run's tasks until the run is over."""
+async def _watch_tasks(client: Client, project: str, name: str) -> AsyncGenerator[Task, None]:
+    """Yield the changes of a project's tasks until a run is over."""
     kinds, exists = (WatchKind.SERVICE, WatchKind.TASK), False
     replies = client.watch(kinds, project, is_patient=True, with_environment=False)
     async with contextlib.aclosing(replies):
@@ -33,7 +34,7 @@ async def watch_run(client: Client, project: str, name: str) -> AsyncGenerator[T
                     if change.is_deleted:
                         return
                     exists = True
-                if change.task and change.task.slot.service == name and not change.is_deleted:
+                if change.task and not change.is_deleted:
                     yield change.task
             if reply.is_complete and not exists:
                 return
@@ -41,7 +42,7 @@ async def watch_run(client: Client, project: str, name: str) -> AsyncGenerator[T
 
 async def wait_for_end(client: Client, project: str, name: str) -> None:
     """Wait until a run is over."""
-    async for _ in watch_run(client, project, name):
+    async for _ in _watch_tasks(client, project, name):
         pass
 
 
@@ -54,18 +55,21 @@ async def wait_for_state(
         FailedPrecondition: It waits for something that will not happen.
     """
     latest: Task | None = None
+    previous = failure = ""
 
     async def watch() -> Task | None:
-        nonlocal latest
-        async with contextlib.aclosing(watch_run(client, run.project, name)) as tasks:
-            async for latest in tasks:
-                if latest.observed is not None and latest.observed.state >= state:
-                    return latest
+        nonlocal latest, failure
+        async with contextlib.aclosing(_watch_tasks(client, run.project, name)) as tasks:
+            async for task in tasks:
+                if task.slot.service == name:
+                    latest = task
+                    if task.observed is not None and task.observed.state >= state:
+                        return task
+                elif any(_has_failed(task, dependency) for dependency in run.dependencies):
+                    failure = f"{task.slot.service}: {task.reason or 'it does not become healthy'}"
         return None
 
     watching = asyncio.create_task(watch(), name="start of the run")
-    checking = asyncio.create_task(_find_failed_dependency(client, run), name="dependencies")
-    previous = failure = ""
     try:
         with StatusLine(context.err) as status:
             while not (await asyncio.wait({watching}, timeout=PATIENCE_S))[0]:
@@ -75,10 +79,10 @@ async def wait_for_state(
                     _check_may_start(run, latest, failure)
                 if latest.state in (SlotState.PENDING, SlotState.STARTING):
                     status.show(f"{name}: {latest.reason}")
-                previous, failure = latest.reason, checking.result() if checking.done() else ""
+                previous = latest.reason
         return watching.result()
     finally:
-        await cancel_and_wait(watching, checking)
+        await cancel_and_wait(watching)
 
 
 def _check_may_start(run: PreparedRun, task: Task, failure: str) -> None:
@@ -94,15 +98,22 @@ def _check_may_start(run: PreparedRun, task: Task, failure: str) -> None:
         )
 
 
-async def _find_failed_dependency(client: Client, run: PreparedRun) -> str:
-    """Wait for the dependencies; return how they have failed, or nothing."""
-    if not run.dependencies:
-        return ""
-    from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
-    from dray.deploy.waiting import list_failure_reasons, wait_for_outcome
-
-    tracker = RolloutTracker(dict(run.dependencies))
-    outcome = await wait_for_outcome(client, run.project, tracker, lambda _: None)
-    if outcome is WaitOutcome.CONVERGED:
-        return ""
-    return "; ".join(list_failure_reasons(tracker, outcome) or tracker.unconverged_services())
+def _has_failed(task: Task, dependency: AwaitedDependency) -> bool:
+    """Return whether a task shows that a dependency will not meet its condition."""
+    if task.slot.service != dependency.service or task.is_stopping:
+        return False
+    if 0 < (task.runs_revision or task.service_revision) < dependency.revision:
+        return False
+    attempt = task.observed
+    if attempt is None:
+        return task.state is SlotState.FAILED
+    if attempt.state in (AttemptState.FAILED, AttemptState.REJECTED):
+        if not attempt.next_attempt_unix_s:
+            return True
+        is_met = dependency.condition is DependencyCondition.STARTED and attempt.started_unix_s
+        return not is_met and attempt.attempt >= ATTEMPTS_MAX
+    return dependency.condition is DependencyCondition.HEALTHY and (
+        attempt.health is Health.UNHEALTHY
+        or (attempt.state is AttemptState.COMPLETED and not attempt.next_attempt_unix_s)
+        or (attempt.state is AttemptState.RUNNING and attempt.health is Health.NONE)
+    )

@@ -13,7 +13,7 @@ from dray.deploy.removed import retry_after_removal
 from dray.deploy.run_overrides import RunOverrides
 from dray.deploy.run_plan import plan_run
 from dray.deploy.source import describe_source_change
-from dray.errors import DrayError
+from dray.errors import DrayError, NotFound
 from dray.model import (
     ConstraintOp,
     Mount,
@@ -53,18 +53,21 @@ class RunDeployment(Deployment):
         # `-v shop_data:/data` names the project's volume `data`.
         keys = {volume.name: volume.key for volume in project.volumes}
         keys |= {volume.key: volume.key for volume in project.volumes}
+        for volume in parsed.project.volumes:
+            if volume.key not in keys:  # as a volume of the project, `down -v` would delete it
+                raise NotFound(
+                    f"the file has no volume {volume.key}",
+                    hint="declare it under `volumes:`; `external: true` keeps it after `down`",
+                )
         mounts = tuple(
             replace(mount, source=keys.get(mount.source, mount.source))
             for mount in run.task.container.mounts
         )
         container = replace(run.task.container, mounts=mounts)
         services[name] = replace(run, task=replace(run.task, container=container))
-        added = tuple(volume for volume in parsed.project.volumes if volume.key not in keys)
         self.loaded = replace(
             self.loaded,
-            project=replace(
-                project, services=tuple(services.values()), volumes=project.volumes + added
-            ),
+            project=replace(project, services=tuple(services.values())),
             local_sources=self.loaded.local_sources | {mount.source for mount in binds},
         )
         return bool(node)

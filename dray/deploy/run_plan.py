@@ -59,7 +59,10 @@ def plan_run(
             sections[section] += tuple(map(_copy_entry, shared.values()))
         for old in deployed.volumes if section == "volumes" else ():
             # The cluster appends a suffix to the name of a volume that it has recreated.
-            if old.key in shared and not old.name.startswith(shared[old.key].name):
+            if old.key in shared and shared[old.key].name not in (
+                old.name,
+                old.name.rpartition(".anew")[0],
+            ):
                 raise FailedPrecondition(
                     f"volume {old.key} is {shared[old.key].name} in the file, but {old.name} "
                     "in the cluster",

@@ -60,6 +60,18 @@ run-start-failure-is-125:
   reason: scripts tell it from a failure of the command
   says: did not start
 
+run-volume-is-declared:
+  compose: "`run -v NAME:/path` creates a volume outside the project if the file has no NAME"
+  dray: refuses it
+  reason: the cluster tracks the node of a volume through its project
+  says: declare it under
+
+run-path-is-on-this-host:
+  compose: "`run -v ./out:/out` always works"
+  dray: fails if the run cannot start on this host, for example because its volume is elsewhere
+  reason: the files would be written on another node
+  says: mounts a path of this host
+
 run-tty-needs-no-terminal:
   compose: "`run -t` fails if the input is not a terminal"
   dray: warns, and runs without a terminal

@@ -8,7 +8,7 @@ from typing import Final
 
 from dray.convert import from_proto
 from dray.errors import DrayError, FailedPrecondition, Unavailable
-from dray.model import AttemptState
+from dray.model import AttemptState, ContainerSpec
 from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.lifecycle import stop_container
@@ -16,6 +16,7 @@ from dray.node.daemon.node import Node
 from dray.node.runtime.interface import LogStream, ProcessStreams
 from dray.node.session.relays import Relay
 from dray.node.system.signals import cancel_and_discard
+from dray.utils.polling import poll
 from dray.views import ExecInput, ExecOutput, ExecStart
 
 BUFFER_BYTES_MAX: Final = 262_144
@@ -23,6 +24,8 @@ BUFFER_BYTES_MAX: Final = 262_144
 FINAL_BUFFER_BYTES_MAX: Final = 16_777_216
 EXIT_TIMEOUT_S: Final = 30.0  # from the end of the output until the engine reports the exit
 EXIT_SKEW_MAX_S: Final = 1.0  # an exit that is later than the output's end by more has lost some
+KILL_RETRY_INTERVAL_S: Final = 2.0
+KILL_TIMEOUT_S: Final = 3_600.0
 STOPPED_EXIT_CODE: Final = 143  # as the scheduler records a run that was stopped
 
 
@@ -49,11 +52,23 @@ async def serve_attach(node: Node, relay: Relay, start: ExecStart) -> None:
         finally:
             if attached.needs_input:
                 client.is_lost = True
-                decision = decide_stop(StopCause.DETACHED)
-                with contextlib.suppress(DrayError):
-                    await stop_container(
-                        node.runtime, node.clock, state.container_id, spec, decision
-                    )
+                if not await _kill(node, state.container_id, spec):
+                    node.agent.run_in_background(_retry_kill(node, state.container_id, spec))
+
+
+async def _kill(node: Node, container_id: str, spec: ContainerSpec) -> bool:
+    """Kill a container whose input was cut off; return False if the engine is unreachable."""
+    with contextlib.suppress(DrayError):
+        decision = decide_stop(StopCause.DETACHED)
+        await stop_container(node.runtime, node.clock, container_id, spec, decision)
+        return True
+    return False
+
+
+async def _retry_kill(node: Node, container_id: str, spec: ContainerSpec) -> None:
+    async for _ in poll(node.clock, KILL_RETRY_INTERVAL_S, KILL_TIMEOUT_S):
+        if await _kill(node, container_id, spec):
+            return
 
 
 class _AttachedRun:
@@ -73,6 +88,7 @@ class _AttachedRun:
         needs_input: bool,
     ) -> None:
         self.needs_input = needs_input
+        self._is_disconnected = False
         self._node = node
         self._relay = relay
         self._streams = streams
@@ -100,7 +116,7 @@ class _AttachedRun:
                 with contextlib.suppress(Unavailable):  # it exited without reading all input
                     await self._streams.write(received.stdin)
             elif received.stdin_end and not is_tty:  # a terminal's input has no end
-                self.needs_input = False
+                self.needs_input &= self._is_disconnected  # the end no longer reaches it
                 await self._streams.close_input()
             elif received.resize is not None:
                 await self._streams.resize(received.resize.columns, received.resize.rows)
@@ -133,6 +149,7 @@ class _AttachedRun:
                 while self._free_bytes <= 0:
                     self._freed.clear()
                     await self._freed.wait()
+            self._is_disconnected = True
             closed_unix_s = self._node.clock.unix_s()
             with contextlib.suppress(TimeoutError):
                 exit_code, exited_unix_s = await asyncio.wait_for(exiting, EXIT_TIMEOUT_S)

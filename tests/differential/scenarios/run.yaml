@@ -70,10 +70,13 @@ run-follows-the-terminal-size:
   steps:
     - $PYTHON resize.py
 
-run-tty-without-a-terminal:
-  compose: *app
+run-without-a-terminal-a-volume-or-this-host:
+  compose:
+    services: {app: {<<: *idle, deploy: {placement: {constraints: [node.hostname != host1]}}}}
   steps:
     - {do: compose run --rm -it app true, differs: {run-tty-needs-no-terminal: [exit]}}
+    - {do: "compose run --rm -v undeclared:/a app true", differs: {run-volume-is-declared: [exit]}}
+    - {do: "compose run --rm -v .:/a app true", differs: {run-path-is-on-this-host: [exit]}}
 
 run-forwards-signals:
   compose: *app
