@@ -82,8 +82,6 @@ def prepare_run(args: argparse.Namespace, context: Context) -> PreparedRun:
         if difference:
             effect = "running dependencies stay" if is_chosen else f"{name} runs"
             context.warn(f"warning: {difference}; {effect} as deployed")
-        if deployment.loaded.ignored and not (args.allow_ignored or deployed.service):
-            raise InvalidCompose("dray would ignore these keys", hint="add --allow-ignored")
         if is_chosen or not difference:
             return _deploy_dependencies(args, context, deployment, may_update=not difference)
     if deployed.service is None:
@@ -107,9 +105,7 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
     from dray.deploy.run_deployment import RunDeployment
 
     project, _, name = args.target.rpartition("/")
-    selection = replace(
-        select_files(args), project_name=project or args.project_name, allow_ignored=True
-    )
+    selection = replace(select_files(args), project_name=project or args.project_name)
     pull = args.pull if args.pull in ("always", "missing") else ""
     options = DeployOptions(
         services=(name,),
