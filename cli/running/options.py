@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 import os
 import shlex
 import stat
@@ -64,12 +65,15 @@ def _should_attach(args: argparse.Namespace, context: Context, run: PreparedRun)
     is_job = mode.kind in JOB_KINDS and not (args.command or args.entrypoint or is_asked)
     if not run.can_attach:
         obstacle = "a node or a scheduler is of an older release"
-        if is_asked:
+        if is_asked or (is_piped and (args.no_tty or _has_unread_input())):
             raise Unimplemented(f"cannot attach: {obstacle}", hint="upgrade, or use `dray exec`")
     elif is_job and (mode.kind in GLOBAL_KINDS or mode.replicas > 1):
         obstacle = "the job has several containers"
+    elif is_job and run.spec.dray.schedule and not args.no_tty:
+        obstacle = "a scheduled job reads it only with -i"
+        is_piped = is_piped and _has_unread_input()
     else:
-        return is_piped or not (is_job and run.spec.dray.schedule)
+        return True
     if is_piped:
         context.warn(f"warning: the run gets no standard input: {obstacle}")
     return False
@@ -81,6 +85,16 @@ def _is_input_redirected() -> bool:
         return sys.stdin is not None and not stat.S_ISCHR(os.fstat(sys.stdin.fileno()).st_mode)
     except (OSError, ValueError):
         return False
+
+
+def _has_unread_input() -> bool:
+    """Return whether redirected input holds data now; ssh and CI pass a pipe that stays empty."""
+    with contextlib.suppress(ImportError, OSError):
+        import fcntl
+        import termios
+
+        return any(fcntl.ioctl(sys.stdin.fileno(), termios.FIONREAD, bytes(4)))
+    return True
 
 
 def _collect_variables(

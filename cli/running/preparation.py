@@ -13,7 +13,7 @@ from dray.cli.command_line.targets import parse_target
 from dray.cli.context import Context
 from dray.convert.wire import ATTACH_WIRE_MINOR
 from dray.errors import InvalidCompose, NotFound, Unimplemented, UsageError
-from dray.model import DependencyCondition, ProjectSource, ServiceSpec
+from dray.model import DependencyCondition, NodeCondition, ProjectSource, ServiceSpec
 from dray.views import ChangeKind
 
 if TYPE_CHECKING:
@@ -68,6 +68,10 @@ def prepare_run(args: argparse.Namespace, context: Context) -> PreparedRun:
             if needs_files or not error.message.startswith("there is no "):  # file, or service
                 raise
             problem = error
+        except InvalidCompose as error:  # with -p alone, the file may be another project's
+            if needs_files or args.files or not args.project_name:
+                raise
+            context.warn(f"warning: {error.message}; the service runs as deployed")
     name = args.target.rpartition("/")[2]
     if deployment is None:
         project = parse_target(args.target, args, context, has_slot=False).project
@@ -122,7 +126,8 @@ def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
 
 
 async def _fetch_deployed(client: Client, project: str, name: str) -> _Deployed:
-    minors = [node.info.wire_minor for node in (await client.list_nodes()).nodes if node.info]
+    nodes = (await client.list_nodes()).nodes
+    minors = [n.info.wire_minor for n in nodes if n.info and n.condition is NodeCondition.READY]
     minors.append((await client.get_cluster_info()).wire_minor)
     is_upgraded = all(minor >= ATTACH_WIRE_MINOR for minor in minors if minor)  # 0: not known
     with contextlib.suppress(NotFound):

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from dataclasses import replace
+from typing import Final
 
-from dray.client import Client
+from dray.client import Client, Write
 from dray.compose.mounts.local_mounts import MountSourceKind
 from dray.deploy.deployment import Deployment, add_source_position
 from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
@@ -20,9 +22,12 @@ from dray.model import (
     MountKind,
     PlacementConstraint,
     ProjectSource,
+    ProjectSpec,
     ServiceSpec,
 )
-from dray.views import ServiceChange
+from dray.views import ChangeKind, ServiceChange, SlotState
+
+_MAY_BE_HEALTHY: Final = (SlotState.STARTING, SlotState.RUNNING, SlotState.UNKNOWN)
 
 
 class RunDeployment(Deployment):
@@ -83,8 +88,9 @@ class RunDeployment(Deployment):
         orphans = self.list_orphans()
         try:
             project, credentials = await self._send_images(client)
+            held = await self._hold_dependencies(client, project, credentials) if may_update else ()
             plan = plan_run(
-                project, self._options.services[0], self._deployed, may_update=may_update
+                project, self._options.services[0], self._deployed, may_update=may_update, held=held
             )
             response = await retry_after_removal(
                 client,
@@ -106,6 +112,32 @@ class RunDeployment(Deployment):
         for warning in response.header.warnings:
             self._output.warn(f"warning: {warning}")
         return plan.service, response.services
+
+    async def _hold_dependencies(
+        self, client: Client, project: ProjectSpec, credentials: Mapping[str, bytes]
+    ) -> set[str]:
+        """Return the dependencies that run, which only a new image on request may replace."""
+        options, (name,) = self._options, self._options.services
+        if self._deployed is None or options.build or options.pull == "always":
+            return set()
+        held = {service.name for service in project.services} - {name}
+        held &= {
+            service.record.spec.name
+            for service in (await client.list_services(project.name)).services
+            if any(slots.state in _MAY_BE_HEALTHY for slots in service.slots)
+        }
+        if held:
+            plan = plan_run(project, name, self._deployed, may_update=True)
+            preview = await client.apply_project(
+                plan.project, Write(dry_run=True), is_partial=True, registry_credentials=credentials
+            )
+            for change in preview.services:
+                if change.service in held and change.kind is ChangeKind.UPDATED:
+                    self._output.warn(
+                        f"warning: {change.service} differs from the file, and stays as deployed; "
+                        f"`dray up {change.service}` updates it"
+                    )
+        return held
 
 
 def _needs_this_host(mount: Mount) -> bool:

@@ -23,7 +23,12 @@ class RunPlan:
 
 
 def plan_run(
-    project: ProjectSpec, name: str, deployed: ProjectSpec | None, *, may_update: bool
+    project: ProjectSpec,
+    name: str,
+    deployed: ProjectSpec | None,
+    *,
+    may_update: bool,
+    held: Iterable[str] = (),
 ) -> RunPlan:
     """Plan a run so that its deployed service stays unchanged, with all that this mounts.
 
@@ -32,6 +37,7 @@ def plan_run(
     Args:
         project: The service and its dependencies.
         may_update: Dependencies that run are updated if they have changed.
+        held: Dependencies that stay as deployed even so.
 
     Raises:
         FailedPrecondition: The run would use another volume than its file names.
@@ -39,7 +45,7 @@ def plan_run(
     deployed = deployed or ProjectSpec(project.name)
     run = next(service for service in project.services if service.name == name)
     running = {service.name: service for service in deployed.services if not service.is_stopped}
-    omitted = {name, *(pre_start_name(name, n + 1) for n in range(len(run.depends_on)))}
+    omitted = {name, *held, *(pre_start_name(name, n + 1) for n in range(len(run.depends_on)))}
     services = tuple(
         _keep_replicas(service, running.get(service.name))
         for service in project.services

@@ -32,7 +32,7 @@ STOPPED_EXIT_CODE: Final = 143  # as the scheduler records a run that was stoppe
 async def serve_attach(node: Node, relay: Relay, start: ExecStart) -> None:
     """Connect a user to a container that waits for that, and let it start.
 
-    If the user goes away before the end of the input, the container is killed while its input is
+    If the user goes away in the middle of the input, the container is killed while its input is
     still open: it must not take half a dump for a whole one. Otherwise it keeps running.
     """
     state = node.agent.tasks.find_running(start.target)
@@ -75,7 +75,7 @@ class _AttachedRun:
     """Both directions of one attachment.
 
     Attributes:
-        needs_input: The container may run, and its input has not ended.
+        needs_input: The container is starting, or has got a part of its input.
     """
 
     def __init__(
@@ -89,6 +89,7 @@ class _AttachedRun:
     ) -> None:
         self.needs_input = needs_input
         self._is_disconnected = False
+        self._has_exited = False
         self._node = node
         self._relay = relay
         self._streams = streams
@@ -104,8 +105,8 @@ class _AttachedRun:
             state.state is AttemptState.STARTING
         ):
             await tasks.changed.wait(tasks.changed.version)
+        self.needs_input = False
         if state is None or not state.started_unix_s:
-            self.needs_input = False
             raise FailedPrecondition((state and state.reason) or "it was stopped before its start")
 
     async def forward_input(self, is_tty: bool) -> None:
@@ -113,6 +114,7 @@ class _AttachedRun:
         while (message := await self._relay.read()) is not None:
             received = from_proto(message.exec_input, ExecInput, name="exec_input")
             if received.stdin is not None:
+                self.needs_input = not self._has_exited
                 with contextlib.suppress(Unavailable):  # it exited without reading all input
                     await self._streams.write(received.stdin)
             elif received.stdin_end and not is_tty:  # a terminal's input has no end
@@ -165,7 +167,7 @@ class _AttachedRun:
         container = await self._node.runtime.wait(
             self._state.container_id, lambda: self._free(FINAL_BUFFER_BYTES_MAX)
         )
-        self.needs_input = False
+        self.needs_input, self._has_exited = False, True
         if container is None or container.exit_code is None:
             raise FailedPrecondition("the container was removed before its exit code was read")
         state = self._node.agent.tasks.states.get(self._state.task_id)

@@ -124,12 +124,12 @@ run-starts-only-dependencies:
     - compose run --rm app true
     - compose up --wait
 
-run-replaces-only-a-changed-dependency:
+run-with-a-changed-dependency:
   compose: *stack
   steps:
     - compose up --wait app
     - compose run --rm app true
-    - {do: VERSION=2 compose run --rm app true, settle: true}
+    - {do: VERSION=2 compose run --rm app true, differs: {run-keeps-other-deployment: [containers]}}
 
 run-waits-for-conditions:
   compose:
