@@ -61,6 +61,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     project, services = parse_services(args.services, args, context)
     local = load_local_project(args, context, project)
+    if local is None and args.volumes and not services and (args.files or not args.project_name):
+        context.warn("warning: no Compose file was loaded, so -v removes all the project's volumes")
     return asyncio.run(_remove_project_or_services(args, context, project, services, local))
 
 
@@ -78,9 +80,11 @@ async def _remove_project_or_services(
         kept: set[str] = set()
         if local is not None:
             deployed = select_services(project, await fetch_services(client, project), names, local)
-            if not deployed and (names or not await _ensure_project(client, args, local)):
-                context.warn("nothing to remove")
-                return ExitCode.CONVERGED
+            if not deployed and (names or not await _is_deployed(client, project)):
+                if names or not args.volumes:
+                    context.warn("nothing to remove")
+                    return ExitCode.CONVERGED
+                write = Write(if_revision=await _store_selected_volumes(client, local))
             names = [name for name in names if name in deployed]
             if not names:
                 specs = [service.record.spec for service in deployed.values()]
@@ -89,10 +93,8 @@ async def _remove_project_or_services(
         hooks = await HookWatch.begin(client, project)
         if names:
             status = await _remove_services_and_wait(client, args, context, project, names, write)
-        elif local is not None and kept:
-            status = await _remove_with_selected_volumes(client, args, context, local, write)
         else:
-            status = await _remove_project_and_wait(client, args, context, project, write)
+            status = await _remove_project_and_wait(client, args, context, project, write, kept)
         status = status or await check_tasks_stopped(client, context, tasks)
         if not (status or args.volumes):
             await note_kept_anonymous_volumes(client, context.warn, tasks)
@@ -100,38 +102,28 @@ async def _remove_project_or_services(
         return status or hook_status
 
 
-async def _remove_with_selected_volumes(
-    client: Client, args: argparse.Namespace, context: Context, local: Loaded, write: Write
-) -> ExitCode:
-    """Remove the project, then the volumes that the selected services mount."""
-    project = local.project.name
-    without_volumes = argparse.Namespace(volumes=False, detach=False, timeout=args.timeout)
-    if status := await _remove_project_and_wait(client, without_volumes, context, project, write):
-        return status
-    await _store_selected_volumes(client, local)
-    return await _remove_project_and_wait(client, args, context, project, write)
+async def _store_selected_volumes(client: Client, local: Loaded) -> int:
+    """Store a removed project with only its volumes, so that the leader's rules remove them.
 
-
-async def _ensure_project(client: Client, args: argparse.Namespace, local: Loaded) -> bool:
-    """Return whether there is a project to remove; for `-v`, also after an earlier `down`."""
-    try:
-        await client.get_project(local.project.name, with_environment=False)
-    except NotFound:
-        if not args.volumes:
-            return False
-        await _store_selected_volumes(client, local)
-    return True
-
-
-async def _store_selected_volumes(client: Client, local: Loaded) -> None:
-    """Store a removed project with only its volumes, so that the leader's rules remove them."""
+    Returns:
+        The project's revision.
+    """
     from dray.client import Write
     from dray.model import ProjectSpec
 
     project = local.project
     mounted = _list_volume_keys(project.services)
     volumes = tuple(v for v in project.volumes if v.key in mounted and not v.external)
-    await client.apply_project(ProjectSpec(project.name, volumes=volumes), Write(if_revision=0))
+    spec = ProjectSpec(project.name, volumes=volumes)
+    return (await client.apply_project(spec, Write(if_revision=0))).revision
+
+
+async def _is_deployed(client: Client, project: str) -> bool:
+    try:
+        await client.get_project(project, with_environment=False)
+    except NotFound:
+        return False
+    return True
 
 
 async def _check_unselected(
@@ -156,8 +148,8 @@ async def _check_unselected(
     kept = await _find_unselected_volumes(client, local) if args.volumes and flags else set()
     if kept:
         context.warn(
-            f"note: -v keeps volumes that no active service of the file uses, unless you add "
-            f"{' '.join(flags)}: {', '.join(sorted(kept))}"
+            f"note: without {' '.join(flags)}, -v keeps the volumes that no active service uses: "
+            f"{', '.join(sorted(kept))}; `dray volume rm` removes them"
         )
     return kept
 
@@ -184,7 +176,12 @@ def _list_volume_keys(services: Iterable[ServiceSpec]) -> set[str]:
 
 
 async def _remove_project_and_wait(
-    client: Client, args: argparse.Namespace, context: Context, project: str, write: Write
+    client: Client,
+    args: argparse.Namespace,
+    context: Context,
+    project: str,
+    write: Write,
+    kept: set[str],
 ) -> ExitCode:
     import asyncio
 
@@ -195,7 +192,9 @@ async def _remove_project_and_wait(
     from dray.deploy.removed import wait_until_project_gone
 
     before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
-    reply = await client.remove_project(project, write, remove_volumes=args.volumes)
+    reply = await client.remove_project(
+        project, write, remove_volumes=args.volumes, keep_volumes=sorted(kept)
+    )
     print_warnings(context, reply.header)
     if args.detach:
         print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)

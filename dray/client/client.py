@@ -474,10 +474,22 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._list_with_retries(request, views.ListProjectsResponse, "projects")
 
     async def remove_project(
-        self, project: str, write: Write = DEFAULT_WRITE, *, remove_volumes: bool = False
+        self,
+        project: str,
+        write: Write = DEFAULT_WRITE,
+        *,
+        remove_volumes: bool = False,
+        keep_volumes: Sequence[str] = (),
     ) -> views.RemoveProjectResponse:
-        """Stop and remove a project; with `remove_volumes`, its data too."""
-        request = cluster_pb2.RemoveProjectRequest(project=project, remove_volumes=remove_volumes)
+        """Stop and remove a project; with `remove_volumes`, its data too.
+
+        `keep_volumes` has the keys of volumes that stay; an older scheduler then keeps all.
+        """
+        request = cluster_pb2.RemoveProjectRequest(
+            project=project,
+            remove_volumes=remove_volumes and not keep_volumes,
+            remove_volumes_except=keep_volumes if remove_volumes else (),
+        )
         return await self._call_write(request, write, views.RemoveProjectResponse)
 
     # --- services ---

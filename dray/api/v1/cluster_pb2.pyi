@@ -2047,6 +2047,7 @@ class RemoveProjectRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     REMOVE_VOLUMES_FIELD_NUMBER: _builtins.int
+    REMOVE_VOLUMES_EXCEPT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its name."""
     remove_volumes: _builtins.bool
@@ -2059,6 +2060,12 @@ class RemoveProjectRequest(_message.Message):
     def write(self) -> _types_pb2.WriteOptions:
         """How it is written. `if_revision` is the project's."""
 
+    @_builtins.property
+    def remove_volumes_except(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """If not empty, remove all volumes but those with these keys. Leave `remove_volumes` unset, so
+        that an older scheduler removes none.
+        """
+
     def __init__(
         self,
         *,
@@ -2066,10 +2073,11 @@ class RemoveProjectRequest(_message.Message):
         write: _types_pb2.WriteOptions | None = ...,
         project: _builtins.str = ...,
         remove_volumes: _builtins.bool = ...,
+        remove_volumes_except: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "remove_volumes", b"remove_volumes", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "remove_volumes", b"remove_volumes", "remove_volumes_except", b"remove_volumes_except", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -548,11 +548,18 @@ def _merged_contents(
 
 
 def remove_project(
-    snapshot: Snapshot, project: str, call: WriteContext, *, remove_volumes: bool, tasks: int = 0
+    snapshot: Snapshot,
+    project: str,
+    call: WriteContext,
+    *,
+    remove_volumes: bool,
+    keep_volumes: frozenset[str] = frozenset(),
+    tasks: int = 0,
 ) -> Draft:
     """Remove all services of a project; its record is deleted when its last task has stopped.
 
     Args:
+        keep_volumes: The keys of volumes that stay despite `remove_volumes`.
         tasks: How many tasks it has, for the reply.
 
     Raises:
@@ -560,6 +567,10 @@ def remove_project(
     """
     _load_project_for_write(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
+    if keep_volumes:  # only declared volumes are removed
+        declared = tuple(volume for volume in record.spec.volumes if volume.key not in keep_volumes)
+        spec = dataclasses.replace(record.spec, volumes=declared)
+        record = dataclasses.replace(record, spec=spec)
     after = dataclasses.replace(
         record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
     )

@@ -195,7 +195,12 @@ class ProjectWriteHandlers(Handlers):
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.remove_project(
-                snapshot, request.project, call, remove_volumes=request.remove_volumes, tasks=tasks
+                snapshot,
+                request.project,
+                call,
+                remove_volumes=request.remove_volumes or bool(request.remove_volumes_except),
+                keep_volumes=frozenset(request.remove_volumes_except),
+                tasks=tasks,
             )
 
         return await self._writer.commit_or_dry_run(
