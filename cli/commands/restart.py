@@ -70,7 +70,11 @@ async def _restart_services(
         reply = await client.restart_services(project, names, write, skip_dependents=args.no_deps)
         changes, revision = {change.service: change for change in reply.services}, reply.revision
         restarted = [deployed[name] for name in changes if name in deployed]
-        if stopped := list_stopped_replicas(restarted):
+        stopped = list_stopped_replicas(restarted)
+        for name in sorted(stopped.keys() - set(names)):
+            del stopped[name]
+            context.warn(f"note: {name} stays stopped; `dray start {project}/{name}` starts it")
+        if stopped:
             started = await client.scale_services(project, stopped)
             changes |= {change.service: change for change in started.services}
             revision = started.revision

@@ -21,7 +21,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--no-deps",
         action="store_true",
-        help="do not start the stopped services that they depend on",
+        help="do not mention the stopped services that they depend on",
     )
     add_wait_flags(parser)
     add_format_flag(parser)
@@ -49,7 +49,8 @@ async def _scale_services(args: argparse.Namespace, context: Context) -> ExitCod
         if not args.no_deps:
             running = [name for name, count in replicas.items() if count]
             dependencies = find_dependencies(await fetch_services(client, project), running)
-            replicas = list_stopped_replicas(dependencies.values()) | replicas
+            for name in sorted(list_stopped_replicas(dependencies.values()).keys() - replicas):
+                context.warn(f"note: {name} stays stopped; `dray start {project}/{name}` starts it")
         hooks = await HookWatch.begin(client, project)
         reply = await client.scale_services(project, replicas)
         view = ChangesView(project, reply.revision, reply.services)

@@ -79,6 +79,8 @@ async def stop_services(
             status = await report_changes_and_wait(client, context, args, project, view)
         elif not runs:
             context.warn("nothing to stop")
+            if tasks and write.stop_grace_s is not None:
+                context.warn("warning: -t does not apply to containers that are stopping already")
         if not args.detach:
             stopped = {*stoppable, *runs}
             tasks = [task for task in tasks if task.slot.service in stopped]

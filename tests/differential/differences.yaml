@@ -79,8 +79,8 @@ run-tty-needs-no-terminal:
   says: -t has no effect
 
 run-keeps-other-deployment:
-  compose: "`run` applies the default files, whichever files `up` was given"
-  dray: warns and runs the deployed service, unless `-f` names files; running dependencies stay
+  compose: "`run` recreates changed dependencies, and applies the default files, whichever files `up` was given"
+  dray: warns, and keeps running dependencies; after other files it runs the deployed service, unless `-f` is given
   reason: a development file must not replace a production database
   says: as deployed
 
@@ -92,6 +92,11 @@ containers-are-not-reused:
   dray: "[creates a new container](#stopping-and-starting); only volumes are kept"
   reason: a replica may start on another node, and a restart is a rolling update
   says: only files in volumes are kept
+stopped-services-stay-stopped:
+  compose: "`scale` starts stopped dependencies, and `restart` all stopped services"
+  dray: starts only those that you name
+  reason: a database may be stopped for maintenance
+  says: stays stopped
 failed-hook-stops-the-container:
   compose: leaves the container running after a failed `post_start` or `pre_stop`
   dray: fails too, and stops the container

@@ -174,6 +174,8 @@ stop-and-start-follow-dependencies:
     - {<<: *new, do: compose stop db}
     - {<<: *new, do: compose stop -t 0 app}
     - {<<: *new, do: compose start, order: true}
+    - {<<: *new, do: compose stop db}
+    - {do: compose scale app=2, differs: {stopped-services-stay-stopped: [containers]}}
 
 restart-keeps-only-volumes:
   compose:
