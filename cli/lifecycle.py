@@ -58,6 +58,13 @@ def list_stopped_replicas(services: Iterable[Service]) -> dict[str, int]:
     return {r.spec.name: r.stopped_replicas for r in records if r.stopped_replicas}
 
 
+def list_pre_start_steps(specs: Iterable[ServiceSpec]) -> set[str]:
+    """Return the names of the jobs that stand for the `pre_start` steps of these services."""
+    from dray.names import pre_start_name
+
+    return {pre_start_name(s.name, n + 1) for s in specs for n in range(len(s.depends_on))}
+
+
 def note_discarded_files(context: Context, specs: Iterable[ServiceSpec]) -> None:
     """Say that containers are not reused, unless none of them can have files of its own."""
     if any(not (spec.is_stopped or spec.task.container.security.read_only) for spec in specs):

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dray.cli.command_line.arguments import add_compose_flags, add_format_flag, select_files
-from dray.cli.compose.selection import drop_unused_resources, select_services
+from dray.cli.compose.selection import drop_unused_resources, select_services, shape_for_output
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import OutputFormat
@@ -41,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--all-resources",
         action="store_true",
-        help="with SERVICE, --networks or --volumes: also what no service uses",
+        help="also networks, volumes, configs and secrets that no service uses",
     )
     add_format_flag(parser, OutputFormat.YAML, OutputFormat.JSON)
     parser.add_argument("--no-interpolate", action="store_true", help="do not replace variables")
@@ -180,12 +180,8 @@ def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode
         if status is not ExitCode.CONVERGED or args.check:
             return status
     config = select_services(canonical.config, args.names) if args.names else canonical.config
-    if (
-        (args.names or args.networks or args.volumes)
-        and request.interpolate
-        and not args.all_resources
-    ):
-        config = drop_unused_resources(config)
+    if request.interpolate and args.hash is None:  # digests stay those of earlier releases
+        config = shape_for_output(config if args.all_resources else drop_unused_resources(config))
     if args.lists_profiles:
         _print_lines(context, sorted(canonical.profiles))
     elif args.environment:

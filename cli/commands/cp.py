@@ -1,6 +1,6 @@
 """Copy files between a container and the local file system.
 
-A copy to a service goes to all of its running replicas, and a copy from it comes from the first.
+A copy to a service goes to all of its replicas, and a copy from it comes from the first.
 The local path - is a tar archive on standard input or output.
 """
 
@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import AsyncIterator
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -99,12 +98,13 @@ async def _copy_files(
                 f"standard input can be copied to one replica, and {name} has {len(tasks)}",
                 hint="choose one with --index",
             )
-        if args.archive and not is_out:
-            context.warn("note: files keep their local owner, whichever user the container has")
-        reporting = replace(context, out=context.err)  # as Compose does
+        if args.archive:
+            context.warn("note: -a keeps the owners of the source, unlike in `docker compose`")
+        if not is_out and any(task.task_id is None for task in tasks):
+            context.warn("note: where a replica is not running, only files in volumes are kept")
         for task in tasks:
             options = CopyOptions(task, path, args.archive, follow_links=args.follow_link)
-            await copy_and_report(client, reporting, args, options, is_out=is_out)
+            await copy_and_report(client, context, args, options, is_out=is_out)
     return ExitCode.CONVERGED
 
 

@@ -19,11 +19,12 @@ from dray.cli.command_line.targets import (
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
-from dray.errors import FailedPrecondition
+from dray.errors import FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
+    from dray.cli.command_line.targets import ServiceTarget
     from dray.client import Client
-    from dray.views import ExecStart
+    from dray.views import ExecStart, TaskTarget
 
 
 EXAMPLES = {
@@ -85,17 +86,32 @@ def run(args: argparse.Namespace, context: Context) -> int:
         raise UsageError("no command was given", hint="dray exec SERVICE COMMAND …")
     has_tty = not (args.no_tty or args.detach) and sys.stdin.isatty() and sys.stdout.isatty()
     from dray.cli.console.terminal import run_attached
-    from dray.cli.wait.started import wait_for_containers
 
     name = parse_replica(args.target, args, context)
     start = _build_exec_request(args, context, has_tty and args.has_stdin)
 
     async def execute(client: Client) -> int:
-        (target,) = await wait_for_containers(client, context, name)
+        target = await _choose_container(client, context, name)
         pinned = replace(start, target=target)
         return await (_run_detached if args.detach else run_attached)(client, pinned)
 
     return context.call(execute)
+
+
+async def _choose_container(client: Client, context: Context, name: ServiceTarget) -> TaskTarget:
+    """Return a replica; if none runs, a one-off run of the service, as Compose does."""
+    from dray.cli.one_offs import find_running_one_off
+    from dray.cli.wait.started import wait_for_containers
+    from dray.views import TaskTarget
+
+    try:
+        (target,) = await wait_for_containers(client, context, name)
+    except NotFound:  # the scheduler reports it again, unless there is a run
+        target = TaskTarget(None, name.project, name.service, name.slot)
+    if target.task_id or name.slot:
+        return target
+    task = await find_running_one_off(client, name.project, name.service)
+    return TaskTarget(task.task_id, name.project) if task else target
 
 
 async def _run_detached(client: Client, start: ExecStart) -> int:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 from collections import Counter, deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,8 @@ from dray.cli.command_line.targets import (
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.errors import NotFound
+from dray.cli.lifecycle import fetch_services, list_pre_start_steps
+from dray.errors import DrayError, NotFound
 from dray.utils.terminal_text import get_raw_stream
 
 if TYPE_CHECKING:
@@ -45,8 +47,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "services",
         nargs="*",
         metavar="[PROJECT/]SERVICE[.SLOT]",
-        help="only these services (default: all, except those with `attach: false` or an "
-        "inactive profile); with --access also host names",
+        help="only these services (default: all of the file, except those with `attach: false` or "
+        "an inactive profile); with --access also host names",
     )
     add_project_flags(parser, has_short_file=False)
     parser.add_argument(
@@ -122,13 +124,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         return asyncio.run(_print_access_log(args, context))
     query = _build_log_query(args, context)
     try:
-        if hidden := _list_hidden_services(args, context):
-            deployed = context.call(lambda client: client.list_services(query.project)).services
-            names = {service.record.spec.name for service in deployed}
-            if names <= hidden:
+        if (names := _select_default_services(args, context, query.project)) is not None:
+            if not names:
                 return ExitCode.CONVERGED
-            if names & hidden:
-                query = replace(query, services=tuple(sorted(names - hidden)))
+            query = replace(query, services=names)
         return asyncio.run(_print_logs(args, context, query))
     except NotFound:
         if len(query.services) > 1 or query.has_filter or not are_declared(query.services, args):
@@ -145,7 +144,11 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
     )
     has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)
     line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
-    async for lines in _stream_log_lines(query, context):
+    declared = get_declared_services(args)
+    batches = _stream_log_lines(query, context, outlasts_stop=not declared)
+    if not query.previous:
+        batches = _drop_one_offs(batches, context, query, declared)
+    async for lines in batches:
         get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
         context.out.flush()
         if has_defaults:
@@ -157,9 +160,55 @@ async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuer
     return ExitCode.CONVERGED
 
 
+async def _drop_one_offs(
+    batches: AsyncIterator[tuple[LogLine, ...]],
+    context: Context,
+    query: LogQuery,
+    declared: Collection[str],
+) -> AsyncIterator[tuple[LogLine, ...]]:
+    """Yield the lines, except those of one-off runs that the query does not name."""
+    from dray.cli.connection import open_client
+    from dray.cli.one_offs import is_one_off
+    from dray.names import job_of_run
+
+    deployed, is_announced = None, False
+    async for lines in batches:
+        names = {line.slot.service for line in lines if line.slot}.difference(query.services)
+        runs = set(filter(job_of_run, names))
+        if runs and deployed is None:
+            with contextlib.suppress(DrayError):  # then no line is left out
+                async with open_client(context) as client:
+                    deployed = await fetch_services(client, query.project)
+        hidden = {
+            run for run in runs if deployed is not None and is_one_off(run, deployed, declared)
+        }
+        if hidden and not is_announced:
+            is_announced = True
+            command = f"dray logs {query.project}/{max(hidden)}"
+            context.warn(f"note: one-off runs are left out; `{command}` shows one")
+        yield tuple(line for line in lines if not line.slot or line.slot.service not in hidden)
+
+
+def _select_default_services(
+    args: argparse.Namespace, context: Context, project: str
+) -> tuple[str, ...] | None:
+    """Return the deployed services that the Compose file selects; None: it leaves none out."""
+    if args.services:
+        return None
+    hidden, declared = _list_hidden_services(args, context), get_declared_services(args)
+    if not declared:
+        return None
+    deployed = context.call(lambda client: client.list_services(project)).services
+    specs = [service.record.spec for service in deployed]
+    names = {spec.name for spec in specs if spec.dray.run is None}
+    if orphans := names - declared.keys() - list_pre_start_steps(specs):
+        context.warn(f"note: services that the file lacks are left out; `-p {project}` shows all")
+    return tuple(sorted(names - hidden - orphans)) if orphans or names & hidden else None
+
+
 def _list_hidden_services(args: argparse.Namespace, context: Context) -> set[str]:
     """Return the file's services that have `attach: false`, or no active profile."""
-    if args.services or not (args.profiles or get_declared_services(args)):
+    if not (args.profiles or get_declared_services(args)):
         return set()
     default = read_variables(args, context).get("COMPOSE_PROFILES", "")
     active = {profile.strip() for profile in args.profiles or default.split(",")}
@@ -213,7 +262,7 @@ async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitC
 
 
 async def _stream_log_lines(
-    query: LogQuery, context: Context
+    query: LogQuery, context: Context, *, outlasts_stop: bool = True
 ) -> AsyncIterator[tuple[LogLine, ...]]:
     """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
@@ -232,7 +281,9 @@ async def _stream_log_lines(
         async with open_client(now) as client:
             try:
                 replies = (
-                    follow_until_exit(client, query) if query.follow else client.stream_logs(query)
+                    follow_until_exit(client, query, outlasts_stop=outlasts_stop)
+                    if query.follow
+                    else client.stream_logs(query)
                 )
                 async for reply in replies:
                     yield reply

@@ -13,7 +13,7 @@ from dray.cli.command_line.targets import (
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.errors import NotFound
+from dray.errors import FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -73,6 +73,7 @@ async def _fetch_ports(
     client: Client, context: Context, name: ServiceTarget
 ) -> tuple[PublishedPort, ...]:
     """Return a service's ports; just after a deployment, once its container has started."""
+    from dray.cli.log_stream import has_exited
     from dray.cli.wait.started import POLL_INTERVAL_S, fetch_replicas, is_start_due
     from dray.clock import SystemClock
     from dray.utils.polling import poll
@@ -84,6 +85,8 @@ async def _fetch_ports(
             break
     if name.slot and not tasks:
         raise NotFound(f"{name.service} has no replica {name.slot}", hint="see `dray ps`")
+    if has_exited(service):
+        raise FailedPrecondition(f"{name.service} is not running", hint="see `dray ps -a`")
     if all(task.state.name in ("COMPLETED", "FAILED") for task in tasks):
         context.warn(f"warning: {name.service} is not running")
     return service.record.spec.ports

@@ -18,6 +18,7 @@ from dray.cli.command_line.targets import (
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.lifecycle import fetch_services, list_pre_start_steps, list_stopped_replicas
 from dray.errors import NotFound
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--quiet",
         action="store_true",
         help="print only container ids, as Docker on their node knows them (with -a: also of "
-        "exited ones); see -n",
+        "exited ones and of `dray run`); see -n",
     )
     parser.add_argument(
         "--services",
@@ -108,6 +109,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         project = (resolve_project if is_one_project else select_listed_project)(args, context)
     tasks = _fetch_tasks(args, context, project, services)
     if args.quiet:
+        if not args.all:
+            tasks = _drop_one_offs(context, project, services, tasks)
         ids = container_ids(tasks, with_ended=args.all or bool(args.status))
         context.out.writelines(f"{container_id}\n" for container_id in ids)
     elif args.lists_services:
@@ -146,6 +149,18 @@ def _fetch_tasks(
     return [task for task in reply.tasks if not args.status or to_docker_state(task) in args.status]
 
 
+def _drop_one_offs(
+    context: Context, project: str, named: Sequence[str], tasks: list[Task]
+) -> list[Task]:
+    from dray.cli.one_offs import is_one_off
+    from dray.names import job_of_run
+
+    runs = {task.slot.service for task in tasks if job_of_run(task.slot.service)} - set(named)
+    deployed = context.call(lambda client: fetch_services(client, project)) if runs else {}
+    hidden = {name for name in runs if is_one_off(name, deployed, ())}
+    return [task for task in tasks if task.slot.service not in hidden]
+
+
 def _list_service_names(
     args: argparse.Namespace, context: Context, project: str, tasks: Sequence[Task]
 ) -> list[str]:
@@ -154,9 +169,8 @@ def _list_service_names(
 
     states = args.status or (DOCKER_STATES if args.all else ("running", "restarting"))
     names = {task.slot.service for task in tasks if to_docker_state(task) in states}
+    services = context.call(lambda client: fetch_services(client, project)).values()
     if "exited" in states and not args.node:  # a stopped service has no tasks
-        services = context.call(lambda client: client.list_services(project)).services
-        names |= {
-            service.record.spec.name for service in services if service.record.spec.is_stopped
-        }
+        names.update(list_stopped_replicas(services))
+    names -= list_pre_start_steps(service.record.spec for service in services)
     return sorted(name for name in names if not job_of_run(name))

@@ -26,6 +26,7 @@ from dray.cli.lifecycle import (
     list_stopped_replicas,
     select_services,
 )
+from dray.errors import Unimplemented
 
 if TYPE_CHECKING:
     from dray.cli.views.changes import ChangesView
@@ -86,8 +87,8 @@ async def _start_services(
         specs = (deployed[name].record.spec for name in started)
         warn_about_unselected(context, "start", list_unselected(local, specs))
         status = ExitCode.CONVERGED
-        if started:
-            view = await _write_starts(client, project, replicas, exited)
+        view = await _write_starts(client, context, project, replicas, exited)
+        if view.changes:
             status = await report_changes_and_wait(
                 client, context, args, project, view, is_scaling=not exited
             )
@@ -112,8 +113,8 @@ async def _choose_replicas(
 ) -> dict[str, int]:
     """Return the replica counts of the services to start.
 
-    One that `dray scale` or its file set to 0 may be off on purpose. It starts only if it is named,
-    or if it went to 0 last: that is how earlier releases stopped a service.
+    One that `dray scale` or its file set to 0 starts only if it is named. Earlier releases did not
+    record the cause, so there the services that went to 0 last count as stopped.
     """
     replicas = list_stopped_replicas(services.values())
     records = [service.record for service in services.values() if service.record.spec.is_stopped]
@@ -121,7 +122,7 @@ async def _choose_replicas(
     for record in sorted(records, key=lambda record: -record.created_unix_s):
         project, name = record.project, record.spec.name
         count = replicas.get(name) or await _fetch_previous_replicas(client, project, name)
-        if count:
+        if count and not record.stays_stopped:
             last_request_id = last_request_id or record.request_id
         if is_named or (count and record.request_id == last_request_id):
             replicas[name] = count or 1
@@ -173,7 +174,7 @@ def _warn_if_not_startable(context: Context, service: Service, *, is_named: bool
 
 
 async def _write_starts(
-    client: Client, project: str, replicas: Mapping[str, int], exited: list[str]
+    client: Client, context: Context, project: str, replicas: Mapping[str, int], exited: list[str]
 ) -> ChangesView:
     """Scale stopped services up, and replace the tasks of those that have exited."""
     from dray.cli.views.changes import ChangesView
@@ -183,6 +184,11 @@ async def _write_starts(
         scaled = await client.scale_services(project, replicas)
         view = ChangesView(project, scaled.revision, scaled.services)
     if exited:
-        restarted = await client.restart_services(project, exited, skip_dependents=True)
+        try:
+            restarted = await client.restart_services(project, exited, skip_dependents=True)
+        except Unimplemented:
+            hint = "the scheduler is of an older release; use `dray restart`"
+            context.warn(f"exited, and not started again: {', '.join(exited)}: {hint}")
+            return view
         view = ChangesView(project, restarted.revision, (*view.changes, *restarted.services))
     return view

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -26,9 +27,14 @@ def select_services(config: Mapping[str, Any], names: Sequence[str]) -> dict[str
 
 
 def drop_unused_resources(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a config without the networks, volumes, configs and secrets that no service uses."""
+    """Return a config without the networks, volumes, configs and secrets that no service uses.
+
+    Those with `x-dray` stay, and those that one names, such as the certificate of a route.
+    """
     services = config["services"].values()
     users = [*services, *(service["build"] for service in services if service.get("build"))]
+    settings = repr([owner.get("x-dray") for owner in (config, *services)])
+    named = set(re.findall(r"[\w.-]+", settings))
     result = dict(config)
     for section in ("networks", "volumes", "configs", "secrets"):
         used = {
@@ -37,8 +43,24 @@ def drop_unused_resources(config: Mapping[str, Any]) -> dict[str, Any]:
             for entry in user.get(section) or ()
         }
         result[section] = {
-            key: value for key, value in (config.get(section) or {}).items() if key in used
+            key: value
+            for key, value in (config.get(section) or {}).items()
+            if key in used or key in named or "x-dray" in (value or ())
         }
         if not result[section]:
             del result[section]
     return result
+
+
+def shape_for_output(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a config in Compose's order of sections, without the env files that it has read."""
+    services = {
+        name: {
+            key: service[key]
+            for key in sorted(service, key=lambda key: key.replace("_", "~"))  # labels, label_file
+            if key != "env_file"
+        }
+        for name, service in config["services"].items()
+    }
+    sections = ("name", "services", "networks", "volumes", "secrets", "configs")
+    return {**{key: None for key in sections if key in config}, **config, "services": services}

@@ -27,7 +27,7 @@ async def wait_for_containers(
 ) -> list[TaskTarget]:
     """Return the container of the first replica that runs, or with `is_all` those of all.
 
-    If none runs, the target itself is returned, so that the scheduler's refusal gives the reason.
+    Where none runs, the slot is returned: the scheduler finds an exited one, or gives the reason.
     """
     name, is_announced = f"{target.project}/{target.service}", False
     async for elapsed_s in poll(SystemClock(), POLL_INTERVAL_S, START_TIMEOUT_S):
@@ -43,11 +43,10 @@ async def wait_for_containers(
     chosen = running if is_all else running[:1]
     if any(_awaits_update(service, task) for task in chosen):
         context.warn(f"warning: {name} is not updated yet; a container from before is used")
-    for task in tasks if is_all and chosen else ():
-        if task.state not in _RUNNING_STATES:
-            context.warn(f"warning: {name}.{task.slot.slot} is {task.state.name.lower()}: skipped")
-    return [TaskTarget(task.task_id, target.project) for task in chosen] or [
-        TaskTarget(None, target.project, target.service, target.slot)
+    slots = [task.slot.slot for task in tasks if is_all and task.state not in _RUNNING_STATES]
+    return [TaskTarget(task.task_id, target.project) for task in chosen] + [
+        TaskTarget(None, target.project, target.service, slot)
+        for slot in (slots if chosen or slots else [target.slot])
     ]
 
 

@@ -513,13 +513,17 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
         write: Write = DEFAULT_WRITE,
         *,
         is_stop: bool = False,
+        stays_stopped: bool = False,
     ) -> views.ScaleServicesResponse:
         """Change the number of replicas of services; no task is replaced.
 
         Args:
             is_stop: Services that are scaled to 0 keep their number as `stopped_replicas`.
+            stays_stopped: `dray start` starts those only by name.
         """
-        request = cluster_pb2.ScaleServicesRequest(project=project, is_stop=is_stop)
+        request = cluster_pb2.ScaleServicesRequest(
+            project=project, is_stop=is_stop, stays_stopped=stays_stopped
+        )
         for service, number in sorted(replicas.items()):
             request.scales.add(service=service, replicas=number)
         return await self._call_write(request, write, views.ScaleServicesResponse)

@@ -97,6 +97,7 @@ class LoadRequest:
         applied_variables: The `COMPOSE_*` variables that the caller has applied itself.
         warnings: Warnings about the choice of the files; they are passed on to `Loaded.warnings`.
         directory_link: The symbolic link through which the user entered the project directory.
+        is_partial: Only `services` and their dependencies are used; others may lack env files.
     """
 
     files: tuple[str, ...]
@@ -112,6 +113,7 @@ class LoadRequest:
     applied_variables: frozenset[str] = frozenset()
     warnings: tuple[Problem, ...] = ()
     directory_link: str = ""
+    is_partial: bool = False
 
 
 @dataclass(frozen=True, slots=True, order=True)

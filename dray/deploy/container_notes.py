@@ -14,8 +14,11 @@ from dray.compose import Loaded
 from dray.model import EndpointMode, ServiceSpec
 
 _DEFAULT_FILE_MODE: Final = 0o444
+_WRITE_BITS: Final = 0o222
 # Prometheus and HAProxy find each replica in the records of one name.
 _DISCOVERY_PATTERN: Final = re.compile(rb"dns_sd_configs|server-template")
+# Prometheus and log shippers write underscores for the dots.
+_LABEL_PATTERN: Final = re.compile(rb"com[._]docker[._]compose[._]")
 
 
 def list_container_warnings(
@@ -28,6 +31,12 @@ def list_container_warnings(
         *_check_file_modes(services, loaded),
         *_check_discovery(services, loaded),
         *_check_empty_commands(services),
+        *_check_compose_labels(services, loaded),
+        *(
+            f"the replicas of {service.name} share its container_name as a DNS name"
+            for service in services
+            if service.task.container_name and service.mode.replicas > 1
+        ),
     ]
 
 
@@ -56,13 +65,12 @@ def _check_empty_commands(services: Sequence[ServiceSpec]) -> Iterator[str]:
 def _check_file_modes(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
     for section in ("configs", "secrets"):
         entries = loaded.config.get(section)
-        sources = {
-            mount.source
-            for service in services
-            for mount in getattr(service.task.container, section)
-            if mount.mode == _DEFAULT_FILE_MODE
-        }
+        mounts = [mount for spec in services for mount in getattr(spec.task.container, section)]
+        sources = {mount.source for mount in mounts if mount.mode == _DEFAULT_FILE_MODE}
+        writable = {mount.source for mount in mounts if mount.mode & _WRITE_BITS}
         for key, entry in entries.items() if isinstance(entries, dict) else ():
+            if key in writable and entry and not (entry.get("file") or entry.get("external")):
+                yield f"{section}.{key} is mounted read-only, whatever its mode; edit a copy of it"
             if key in sources and entry and _is_executable(entry.get("file", "")):
                 yield (
                     f"{section}.{key} is executable here, but not in containers; "
@@ -88,3 +96,21 @@ def _check_discovery(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterato
         is_balanced = service.mode.replicas > 1 and service.endpoint_mode is EndpointMode.VIP
         if is_balanced and name.encode() in words and f"tasks.{name}".encode() not in words:
             yield f"{name} resolves to one virtual IP; to discover its replicas, use tasks.{name}"
+
+
+def _check_compose_labels(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+    configs = {item.key for item in loaded.project.configs if _LABEL_PATTERN.search(item.content)}
+    for service in services:
+        container = service.task.container
+        settings = (
+            container.command,
+            container.entrypoint,
+            container.environment,
+            container.labels,
+        )
+        has_config = any(mount.source in configs for mount in container.configs)
+        if has_config or _LABEL_PATTERN.search(ascii(settings).encode()):
+            yield (
+                f"{service.name} mentions com.docker.compose.* labels, which dray does not set; "
+                "use dray.project, dray.service and dray.slot"
+            )

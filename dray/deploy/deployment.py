@@ -81,7 +81,7 @@ class Deployment:
         self._read_at_s = time.monotonic()
         files, sources = DiskFiles(), SecretSources.for_deployment(environment)
         request = build_load_request(selection, environment, os.getcwd(), files, sources)
-        request = dataclasses.replace(request, services=tuple(options.services))
+        request = dataclasses.replace(request, services=tuple(options.services), is_partial=True)
         loaded = load(request, files, sources)
         if isinstance(loaded, Rejected):
             raise _build_compose_error(loaded.problems)

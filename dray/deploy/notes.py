@@ -128,6 +128,12 @@ def list_lifecycle_notes(
         if not (written := config["services"].get(service.name, {})).get("restart")
         if not ((written.get("deploy") or {}).get("restart_policy") or {}).get("condition")
     ]
+    recreated = [
+        service.name
+        for service in new
+        if service.task.restart.condition is not RestartCondition.NONE
+        if service.mode.kind not in JOB_KINDS and not service.task.container.security.read_only
+    ]
     hooked = [service.name for service in new if service.task.container.pre_stop]
     jobs = {  # those that only `service_completed_successfully` has made jobs
         service.name: service.task.restart
@@ -145,6 +151,7 @@ def list_lifecycle_notes(
         "these services are jobs, whose containers are removed when they end": list(jobs),
         'without `restart: "no"`, these jobs are retried until they succeed': retried,
         "with `deploy:` in the file, these services always restart, as in Swarm": restarting,
+        "only files in volumes are kept when these restart after a crash or a reboot": recreated,
         "pre_stop also runs when these services are updated, moved or scaled down": hooked,
     }
     return [

@@ -111,6 +111,12 @@ class RunDeployment(Deployment):
             raise
         for warning in response.header.warnings:
             self._output.warn(f"warning: {warning}")
+        written = {spec.name: spec.mode.replicas for spec in project.services}
+        del written[self._options.services[0]]
+        for spec in self._deployed.services if self._deployed and may_update else ():
+            is_scaled = written.get(spec.name) not in (None, spec.mode.replicas)
+            if is_scaled and not (spec.is_stopped or spec.dray.autoscale):
+                self._output.warn(f"note: {spec.name} keeps its number of replicas as deployed")
         return plan.service, response.services
 
     async def _hold_dependencies(

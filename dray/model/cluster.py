@@ -172,6 +172,7 @@ class ServiceRecord:
         git_commit: The commit that a sync deployed it from; empty: no sync created it.
         confinement: None: its project was not a tenant's when it was made.
         stopped_replicas: The replicas that it had before `dray stop`; 0: not stopped that way.
+        stays_stopped: `dray scale` or its file set it to 0, so `dray start` starts it only by name.
     """
 
     project: str
@@ -188,6 +189,7 @@ class ServiceRecord:
     git_commit: str = ""
     confinement: Confinement | None = None
     stopped_replicas: int = 0
+    stays_stopped: bool = False
 
     @property
     def has_project_image(self) -> bool:

@@ -78,6 +78,12 @@ run-tty-needs-no-terminal:
   reason: earlier releases accepted it
   says: -t has no effect
 
+run-keeps-replicas:
+  compose: "`run` scales its dependencies back to the file's number of replicas"
+  dray: keeps the deployed number
+  reason: a one-off command must not stop healthy containers
+  says: keeps its number of replicas
+
 run-keeps-other-deployment:
   compose: "`run` recreates changed dependencies, and applies the default files, whichever files `up` was given"
   dray: warns, and keeps running dependencies; after other files it runs the deployed service, unless `-f` is given
@@ -97,6 +103,26 @@ stopped-services-stay-stopped:
   dray: starts only those that you name
   reason: a database may be stopped for maintenance
   says: stays stopped
+crash-discards-files:
+  compose: restarts the same container after a crash or a reboot
+  dray: "[creates a new one](#stopping-and-starting), and says so at the service's first `up`"
+  reason: a restart behaves like a failover
+  says: restart after a crash or a reboot
+renamed-network-replaces-containers:
+  compose: restarts the containers of a renamed network, and on Docker 20.10 loses their service names
+  dray: replaces them, and the names resolve
+  reason: every change is a rolling update
+  says: 'replaced .*\n +networks\.\S+\.name'
+scale-acts-on-the-deployment:
+  compose: "`scale` also applies the file, even before the first `up`"
+  dray: changes only the number of replicas; `up --scale` does both
+  reason: scaling must not deploy an unfinished edit
+  says: scale does not apply the file
+container-name-is-shared:
+  compose: refuses several replicas with a `container_name`
+  dray: warns, and makes it a DNS name of the service
+  reason: Swarm stacks have both
+  says: share its container_name
 failed-hook-stops-the-container:
   compose: leaves the container running after a failed `post_start` or `pre_stop`
   dray: fails too, and stops the container
@@ -149,6 +175,30 @@ logs-outlive-containers:
   reason: they explain a rollback or a failover
   says: includes replaced containers
 
+logs-outlast-a-stop:
+  compose: "`logs -f` ends when the services are stopped"
+  dray: goes on if `-p`, `$COMPOSE_PROJECT_NAME` or `PROJECT/SERVICE` names the project
+  reason: log shippers rely on it
+  says: following until they start again
+
+cp-archive-keeps-owners:
+  compose: "`cp -a` gives files to the container's `user`, or to the local user"
+  dray: keeps the owners of the source
+  reason: existing scripts rely on it
+  says: -a keeps the owners
+
+config-orders-keys-differently:
+  compose: "`config` prints the keys within a service in an order of its own, and indents lists"
+  dray: prints most in alphabetical order and lists unindented, without a message
+  reason: the layout has no meaning in YAML
+  says: ""
+
+faults-are-not-copied:
+  compose: "`port` prints `invalid IP:0` for a port that is only exposed; on Docker 20.10, `mac_address` is ignored"
+  dray: fails with "not published"; sets the address, without a message
+  reason: that is what the file says
+  says: ""
+
 some-variables-have-no-effect:
   compose: reads `COMPOSE_DISABLE_ENV_FILE`, `COMPOSE_COMPATIBILITY`, `COMPOSE_PARALLEL_LIMIT` and others
   dray: "[warns about them](#compose-variables)"
@@ -169,6 +219,30 @@ service-name-is-a-vip:
   dray: resolves it to [one virtual IP](../concepts/service-discovery.md#names), and `tasks.NAME` to the containers
   reason: a client that resolved the name once keeps working across updates
   says: resolves to one virtual IP
+
+names-are-in-a-cluster-zone:
+  compose: reverse lookups give `shop-web-1.shop_default`; only the host's domains are searched
+  dray: gives `1.web.shop.dray.internal`, and searches `dray.internal` first, without a message
+  reason: these names are unique in the cluster, and deployed services may have stored them
+  says: ""
+
+containers-have-dray-variables:
+  compose: adds no variables of its own
+  dray: adds `DRAY_SERVICE`, `DRAY_SLOT` and other `DRAY_*` variables, without a message
+  reason: replicas learn their identity from them
+  says: ""
+
+no-compose-labels:
+  compose: labels containers with `com.docker.compose.*`
+  dray: sets `dray.project`, `dray.service` and `dray.slot`; warns if a service or its configs mention Compose's
+  reason: "`docker compose down` on a node would remove the containers"
+  says: labels, which dray does not set
+
+inline-configs-are-read-only:
+  compose: copies a config or secret with `content` or `environment` into the container, which can edit it
+  dray: mounts it read-only, and warns if its `mode` allows writing
+  reason: an edit would be lost at the next restart
+  says: is mounted read-only
 
 client-proxies-are-not-passed:
   compose: passes the `proxies` of Docker's `config.json` to containers as variables

@@ -42,6 +42,7 @@ terminal() { script --quiet --return --command "$*" /dev/null; }
 PROGRESS_COMMAND = re.compile(
     r"(\w+=\S* )*compose( -\S+( [^-\s]\S*)??)* (up|down|stop|start|restart|scale)\b[^|;&\n]*"
 )
+COPY_REPORT = re.compile(r"\d+ bytes copied (from|to) .*\n")  # Compose writes its own to stderr
 _ports = itertools.count(21000, 10)
 
 
@@ -157,7 +158,9 @@ def _run_step(shell, observer, step, before, wanted):
     matches = [match[0] for match in re.finditer(step.stderr, stderr, re.MULTILINE)]
     result = {
         "exit": code,
-        "stdout": "" if PROGRESS_COMMAND.fullmatch(step.do.strip()) else stdout,
+        "stdout": ""
+        if PROGRESS_COMMAND.fullmatch(step.do.strip())
+        else COPY_REPORT.sub("", stdout),
         "stderr": matches,
         "containers": describe_changes(before, after),
         "order": [event for _, event in sorted(events)],

@@ -2457,10 +2457,13 @@ class ScaleServicesRequest(_message.Message):
     PROJECT_FIELD_NUMBER: _builtins.int
     SCALES_FIELD_NUMBER: _builtins.int
     IS_STOP_FIELD_NUMBER: _builtins.int
+    STAYS_STOPPED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     is_stop: _builtins.bool
     """Services that are scaled to 0 keep their number as `stopped_replicas`."""
+    stays_stopped: _builtins.bool
+    """Services that are scaled to 0 get `stays_stopped`. Earlier releases stop with neither flag."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2481,10 +2484,11 @@ class ScaleServicesRequest(_message.Message):
         project: _builtins.str = ...,
         scales: _abc.Iterable[Global___ServiceScale] | None = ...,
         is_stop: _builtins.bool = ...,
+        stays_stopped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_stop", b"is_stop", "project", b"project", "scales", b"scales", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_stop", b"is_stop", "project", b"project", "scales", b"scales", "stays_stopped", b"stays_stopped", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -2126,6 +2126,7 @@ class ServiceRecord(_message.Message):
     GIT_COMMIT_FIELD_NUMBER: _builtins.int
     CONFINEMENT_FIELD_NUMBER: _builtins.int
     STOPPED_REPLICAS_FIELD_NUMBER: _builtins.int
+    STAYS_STOPPED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2148,6 +2149,8 @@ class ServiceRecord(_message.Message):
     """The commit that a sync deployed it from; empty: no sync created it."""
     stopped_replicas: _builtins.int
     """The replicas that it had before `dray stop`; 0: it was not stopped that way."""
+    stays_stopped: _builtins.bool
+    """`dray scale` or its file set it to 0 replicas, so `dray start` starts it only by name."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
@@ -2177,10 +2180,11 @@ class ServiceRecord(_message.Message):
         git_commit: _builtins.str = ...,
         confinement: Global___Confinement | None = ...,
         stopped_replicas: _builtins.int = ...,
+        stays_stopped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

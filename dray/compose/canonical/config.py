@@ -176,8 +176,9 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         problems.prune_rejected(config)
     _copy_scale_to_replicas(config)
     check_env_files_size(session, config)
+    unused = _find_unused_services(request, config["services"])
     for name, service in config["services"].items():
-        _read_env_files(session, name, service, environment)
+        _read_env_files(session, name, service, environment, is_used=name not in unused)
         _read_label_files(session, name, service)
     problems.prune_rejected(config)
     warnings = [
@@ -348,8 +349,28 @@ def _copy_scale_to_replicas(config: MarkedDict) -> None:
             service["deploy"]["replicas"] = service["scale"]
 
 
+def _find_unused_services(request: LoadRequest, services: MarkedDict) -> set[str]:
+    """Return the services that a partial request neither names nor depends on."""
+    unused, pending = set(services), list(request.services)
+    if not (request.is_partial and pending and unused.issuperset(pending)):
+        return set()
+    for name in pending:
+        if name in unused:
+            unused.remove(name)
+            pending.extend(services[name].get("depends_on") or ())
+    # The conversion adds dependencies for references such as `network_mode: container:NAME`.
+    keys = ("network_mode", "ipc", "pid", "volumes_from")
+    references = [services[name].get(key) for name in services.keys() - unused for key in keys]
+    return set() if "container:" in repr(references) else unused
+
+
 def _read_env_files(
-    session: LoadSession, name: str, service: MarkedDict, environment: Mapping[str, str]
+    session: LoadSession,
+    name: str,
+    service: MarkedDict,
+    environment: Mapping[str, str],
+    *,
+    is_used: bool,
 ) -> None:
     """Add the variables of a service's env files; its `environment` wins."""
     files = service.get("env_file")
@@ -366,7 +387,7 @@ def _read_env_files(
     for index, file in enumerate(files):
         path, mark = file["path"], file.get_mark("path")
         where: KeyPath = ("services", name, "env_file", index)
-        if file.get("required") is False and not session.exists(path):
+        if (file.get("required") is False or not is_used) and not session.exists(path):
             continue
         added: dict[str, str] = {}
         known = ChainMap(added, variables)

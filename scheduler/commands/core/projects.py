@@ -595,6 +595,7 @@ def scale_services(
     call: WriteContext,
     *,
     is_stop: bool = False,
+    stays_stopped: bool = False,
 ) -> Draft:
     """Change the numbers of replicas; with `is_stop`, remember those that become 0.
 
@@ -616,7 +617,13 @@ def scale_services(
         else:
             change = SpecChange("deploy.replicas", str(old.mode.replicas), str(wanted))
             stopped = old.mode.replicas if is_stop and not wanted else 0
-            edits[name] = ServiceEdit(ChangeKind.UPDATED, spec, (change,), stopped_replicas=stopped)
+            edits[name] = ServiceEdit(
+                ChangeKind.UPDATED,
+                spec,
+                (change,),
+                stopped_replicas=stopped,
+                stays_stopped=stays_stopped,
+            )
     return project_draft(
         snapshot, call, record, edits, _services_reply_maker(ScaleServicesResponse)
     )

@@ -96,7 +96,8 @@ class ServiceEdit:
         changes: What differs, for the reply.
         reverted_from: The older revision that comes back; 0: none.
         is_restart: It has the content of the last one.
-        stopped_replicas: As in `ServiceRecord`; a restart keeps the last revision's.
+        stopped_replicas: As in `ServiceRecord`; a service that was stopped keeps its own.
+        stays_stopped: Likewise; read only if the edit removes the last replica.
     """
 
     kind: ChangeKind
@@ -105,6 +106,7 @@ class ServiceEdit:
     reverted_from: int = 0
     is_restart: bool = False
     stopped_replicas: int = 0
+    stays_stopped: bool = True
 
 
 def project_draft(
@@ -190,6 +192,7 @@ class _ProjectWrite:
         last = max(self._last_revision_by_service.get(key.service, 0), old.revision if old else 0)
         number = self._last_revision_by_service[key.service] = ServiceRevision(last + 1)
         restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
+        stop = old if old and old.spec.is_stopped and spec.is_stopped else edit
         record = ServiceRecord(
             self._project,
             spec,
@@ -204,7 +207,8 @@ class _ProjectWrite:
             confinement=decide_confinement(
                 spec, restored or old, self._tenant, self._project_tenants
             ),
-            stopped_replicas=(old if old and edit.is_restart else edit).stopped_replicas,
+            stopped_replicas=stop.stopped_replicas,
+            stays_stopped=old is not None and spec.is_stopped and stop.stays_stopped,
         )
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id

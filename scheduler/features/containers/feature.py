@@ -173,7 +173,7 @@ class ContainerHandlers(RelayHandlers):
 
     def _resolve_copy_source(self, request: Any) -> tuple[NodeId, OpenRelay]:
         """Return the relay that reads what a request's `options` name, if its caller may."""
-        node_id, options = self._resolve_copy(request.options, with_exited=True)
+        node_id, options = self._resolve_copy(request.options)
         self._check_access(request, options)
         return node_id, OpenRelay(copy_from=options)
 
@@ -185,7 +185,11 @@ class ContainerHandlers(RelayHandlers):
             snapshot, user = self._states.current().snapshot, parse_user_name(opened.header.caller)
             NameOwnership(snapshot, volume.project, user).check_volume_write(volume.name)
         if volume is None:
-            self._check_may_enter(opened, self._resolve_running_task(options.target))
+            assigned = self._resolve_running_task(options.target, with_exited=True)
+            self._check_may_enter(opened, assigned)
+            state = self._states.current()
+            if (report := state.task_view(assigned).observed) and report.next_attempt_unix_s:
+                _check_running(state, assigned, "the container")  # its restart would lose the copy
         self._check_access(opened, options)
         if volume is not None:
             snapshot = self._states.current().snapshot
@@ -199,9 +203,7 @@ class ContainerHandlers(RelayHandlers):
         if record := snapshot.service_revision(task.slot.service_key, task.service_revision):
             check_may_enter(snapshot, record, parse_user_name(opened.header.caller))
 
-    def _resolve_copy(
-        self, message: Any, *, with_exited: bool = False
-    ) -> tuple[NodeId, CopyOptions]:
+    def _resolve_copy(self, message: Any) -> tuple[NodeId, CopyOptions]:
         """Return the node for a copy, and its options with the task or volume resolved.
 
         Raises:
@@ -223,7 +225,7 @@ class ContainerHandlers(RelayHandlers):
             resolved = dataclasses.replace(volume, made=made)
             node_id = find_node(snapshot, volume.node).node_id
             return node_id, dataclasses.replace(options, volume=resolved)
-        assigned = self._resolve_running_task(options.target, with_exited=with_exited)
+        assigned = self._resolve_running_task(options.target, with_exited=True)
         return assigned.node_id, dataclasses.replace(
             options, target=TaskTarget(assigned.task.task_id)
         )
@@ -252,7 +254,7 @@ class ContainerHandlers(RelayHandlers):
             assigned = state.task_index.find_task(target.task_id)
             if assigned is None or target.project not in ("", assigned.task.slot.project):
                 raise NotFound(f"there is no task {target.task_id}", hint="see `dray ps`")
-            if not may_be_starting:
+            if not (may_be_starting or (with_exited and _has_exited(state, assigned))):
                 _check_running(state, assigned, f"task {target.task_id}")
             return assigned
         find_service(state.snapshot, target.project, target.service)
@@ -276,12 +278,16 @@ def _running_task_of_slot(
         if state.task_view(held).state in _STATES_WITH_CONTAINER:
             return held
     for held in tasks if with_exited else ():
-        task = state.task_view(held)
-        if task.state in _EXITED_STATES and task.observed and task.observed.container_id:
+        if _has_exited(state, held):
             return held
     if tasks:
         _check_running(state, tasks[0], wanted)
     raise NotFound(f"{wanted} has no task", hint="see `dray ps`")
+
+
+def _has_exited(state: ClusterState, assigned: AssignedTask) -> bool:
+    task = state.task_view(assigned)
+    return task.state in _EXITED_STATES and bool(task.observed and task.observed.container_id)
 
 
 def _check_running(state: ClusterState, assigned: AssignedTask, name: str) -> None:

@@ -218,7 +218,12 @@ class ProjectWriteHandlers(Handlers):
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.scale_services(
-                snapshot, request.project, replicas, call, is_stop=request.is_stop
+                snapshot,
+                request.project,
+                replicas,
+                call,
+                is_stop=request.is_stop,
+                stays_stopped=request.stays_stopped,
             )
 
         result = await self._writer.commit_or_dry_run(

@@ -26,7 +26,9 @@ PAIR = project_of(
         (["stop db", "stop web", "start"], [2, 1]),
         (["stop", "restart db"], [2, 0]),
         (["scale web=0", "restart"], [2, 0]),
-        (["stop", "scale web=3"], [2, 3]),
+        (["scale web=0", "start"], [2, 0]),
+        (["scale web=0", "start web"], [2, 1]),
+        (["stop", "scale web=3"], [0, 3]),
         (["stop", "scale --no-deps web=3"], [0, 3]),
         (["scale db=0", "stop", "start web"], [0, 1]),
     ],
@@ -39,6 +41,17 @@ async def test_stopped_services_come_back(commands, replicas):
             assert (await typed(made, *command.split(), "-p", "shop", "-d"))[0] == 0
         services = (await client.list_services("shop")).services
         assert [service.record.spec.mode.replicas for service in services] == replicas
+
+
+async def test_start_undoes_the_stop_of_an_earlier_release():
+    """That scales to 0 without a flag. What a file sets to 0 afterwards stays off."""
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(PAIR)
+        await client.scale_services("shop", {"db": 0})
+        await client.apply_project(project_of(*(spec.scaled(0) for spec in PAIR.services)))
+        assert (await typed(made, "start", "-p", "shop", "-d"))[0] == 0
+        services = (await client.list_services("shop")).services
+        assert [service.record.spec.mode.replicas for service in services] == [2, 0]
 
 
 async def test_start_replaces_a_service_that_has_exited():

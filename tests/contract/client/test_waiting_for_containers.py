@@ -5,7 +5,9 @@ from dataclasses import replace
 
 from dray.cli.command_line.targets import ServiceTarget
 from dray.cli.context import Context
+from dray.cli.lifecycle import fetch_services
 from dray.cli.log_stream import has_exited
+from dray.cli.one_offs import is_one_off
 from dray.cli.settings import CliSettings
 from dray.cli.wait import started
 from dray.views import Rollout, RolloutState, SlotState, SlotStateCount, TaskTarget
@@ -16,7 +18,7 @@ WEB = ServiceTarget("shop", "web")
 
 
 async def test_the_wait_is_bounded(monkeypatch):
-    """Afterwards the replicas that run are used, and the others are named."""
+    """Afterwards the replicas that run come first, and none is left out."""
     monkeypatch.setattr(started, "START_TIMEOUT_S", 0.0)
     err = io.StringIO()
     context = Context(CliSettings(), err, err)
@@ -29,8 +31,10 @@ async def test_the_wait_is_bounded(monkeypatch):
         made.report(running(a_task(1)))
         made.lead()
         targets = await started.wait_for_containers(client, context, WEB, is_all=True)
-        assert targets == [TaskTarget(a_task(1).task_id, "shop")]
-        assert "shop/web.2 is pending" in err.getvalue()
+        assert targets == [
+            TaskTarget(a_task(1).task_id, "shop"),
+            TaskTarget(None, "shop", "web", 2),
+        ]
 
 
 async def test_only_what_needs_no_user_is_awaited():
@@ -50,3 +54,13 @@ async def test_only_what_needs_no_user_is_awaited():
     assert not has_exited(service)
     assert not has_exited(crashed)
     assert has_exited(replace(crashed, failed=1))
+
+
+async def test_one_offs_are_told_from_services():
+    """A service may have the name of a run, and a run may have ended."""
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(project_of(a_service("web"), a_service("dry-run-1")))
+        deployed = await fetch_services(client, "shop")
+    names = ("web", "web-run-1", "dry-run-1", "tool-run-1", "removed-run-1")
+    one_offs = [name for name in names if is_one_off(name, deployed, {"tool", "dry"})]
+    assert one_offs == ["web-run-1", "tool-run-1"]

@@ -139,6 +139,8 @@ logs-after-a-replacement:
     - compose up --wait
     - RELEASE=2 compose up --wait
     - {do: compose logs --no-log-prefix, differs: {logs-outlive-containers: [stdout]}}
+    - do: timeout 25 compose -p $PROJECT logs -f >lines & eventually grep -q . lines; compose scale web=0 >&2; wait $!
+      differs: {logs-outlast-a-stop: [exit]}
 
 ps-filters-by-state:
   compose: {services: {web: *idle, once: {<<: *box, command: ["true"]}}}
@@ -190,6 +192,8 @@ listings-describe-the-cluster:
     - {do: compose images --format table | grep -c NODES, differs: {listings-describe-the-cluster: [exit, stdout]}}
     - {do: compose ps --format json | grep -c '"Service"', differs: {listings-describe-the-cluster: [exit, stdout]}}
     - {do: timeout 10 compose events --since 1m >/dev/null, differs: {events-end: [exit]}}
+    - do: "echo 'services: {a: {image: a, ports: [\"80:80\"]}}' | compose -f - config"
+      differs: {config-orders-keys-differently: [stdout]}
 
 progress-can-be-plain-or-quiet:
   compose: *one

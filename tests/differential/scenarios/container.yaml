@@ -100,14 +100,15 @@ secrets-from-files-are-read-only:
 
 executable-file-as-a-config:
   compose:
-    services: {app: {<<: *idle, configs: [script], volumes: ["./run.sh:/mounted:ro"]}}
-    configs: {script: {file: run.sh}}
+    services: {app: {<<: *idle, configs: [script, {source: inline, mode: 0644}], volumes: ["./run.sh:/mounted:ro"]}}
+    configs: {script: {file: run.sh}, inline: {content: text}}
   files: {run.sh: "#!/bin/sh\necho ran\n"}
   steps:
     - chmod +x run.sh
     - compose up --wait
     - compose exec -T app /mounted
     - {do: compose exec -T app test -x /script, differs: {file-mode-is-not-copied: [exit]}}
+    - {do: compose exec -T app touch /inline, differs: {inline-configs-are-read-only: [exit]}}
 
 tmpfs-and-shared-memory:
   compose:

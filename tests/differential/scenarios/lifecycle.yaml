@@ -170,6 +170,7 @@ stop-and-start-follow-dependencies:
   steps:
     - compose up --wait
     - {<<: *new, do: compose stop -t 20, order: true}
+    - timeout 8 compose logs -f >/dev/null
     - {<<: *new, do: compose start --wait --wait-timeout 60 app, order: true}
     - {<<: *new, do: compose stop db}
     - {<<: *new, do: compose stop -t 0 app}
@@ -192,6 +193,20 @@ restart-keeps-only-volumes:
     - {<<: *new, do: compose restart --no-deps db, order: true}
     - compose exec db ls /anonymous
     - {do: compose exec db test -e /own, differs: {containers-are-not-reused: [exit]}}
+    - 'echo "networks: {default: {name: $PROJECT-new}}" >>compose.yaml'
+    - {do: compose up --wait, differs: {renamed-network-replaces-containers: [containers]}}
+    - {do: compose exec app nslookup -type=a db. >/dev/null, differs: {renamed-network-replaces-containers: [exit]}}
+    - do: compose -f crash.yaml up -d >&2; eventually sh -c 'compose -f crash.yaml logs --no-log-prefix | grep starts'
+      differs: {crash-discards-files: [stdout]}
+  files:
+    crash.yaml:
+      name: ${PROJECT}-crash
+      services:
+        web:
+          <<: *box
+          restart: always
+          volumes: [/state]
+          command: [sh, -c, "echo >>/own; mkdir /state/ran && exit 1; echo $$(wc -l </own) starts; exec sleep 9999"]
 
 start-leaves-running-services-alone:
   compose: *pair

@@ -188,9 +188,12 @@ run-after-up-with-other-files:
   compose: *app
   files:
     prod.yaml: {services: {app: {environment: {STAGE: prod}}}}
+    pair.yaml: {services: {db: *idle, web: {<<: *idle, depends_on: [db]}}}
   steps:
     - compose -f compose.yaml -f prod.yaml up --wait
     - {do: "compose run --rm app sh -c 'echo $STAGE'", differs: {run-keeps-other-deployment: [stdout]}}
+    - compose -f pair.yaml -p $PROJECT-b up --wait --scale db=2 db
+    - {do: compose -f pair.yaml -p $PROJECT-b run --rm web true, differs: {run-keeps-replicas: [containers]}}
 
 run-builds-its-image:
   compose:

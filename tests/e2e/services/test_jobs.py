@@ -94,4 +94,4 @@ def test_a_run_whose_client_dies_gets_no_end_of_input(cluster: Cluster) -> None:
         client.send_signal(signal.SIGKILL)
         client.wait(60)
     cluster.wait(lambda: runs_of(cluster, "web")[0]["exit_code"] == 137, "the run is killed")
-    assert "whole" not in cluster.dray("logs", "shop/web")
+    assert "whole" not in cluster.dray("logs", f"shop/web-run-{runs_of(cluster, 'web')[0]['run']}")

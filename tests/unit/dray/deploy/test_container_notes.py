@@ -23,6 +23,9 @@ SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
         (SCALED, "server-template web 3 tasks.web:80", "", None),
         ({"configs": [{"source": "c"}]}, "x", "", "executable"),
         ({"configs": [{"source": "c", "mode": "0555"}]}, "x", "", None),
+        (SCALED, "__meta_docker_container_label_com_docker_compose_service", "", "dray.service"),
+        ({"command": ["label=com.docker.compose.project"]}, "x", "", "dray.project"),
+        ({"container_name": "a", "scale": 2}, "x", "", "container_name"),
     ],
 )
 def test_warnings_are_for_new_services(tmp_path, service, content, docker, expected):
