@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final
 
-from dray.deploy.rollout.exits import ContainerExit
-
-STOPPED_EXIT_CODE: Final = 143  # 128 + SIGTERM; nodes report no code of what they stop
+from dray.deploy.rollout.exits import STOPPED_EXIT_CODE, ContainerExit
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,9 +8,11 @@ import contextlib
 import signal
 import threading
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from dray.cli.attached.adaptation import adapt_project
 from dray.cli.attached.core import AbortPolicy
 from dray.cli.attached.output import LogPrinter
 from dray.cli.commands import stop
@@ -18,7 +20,7 @@ from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 from dray.cli.views.log_lines import LogLineFormatter
 from dray.cli.wait.exited import ExitPoller, fetch_tasks
-from dray.deploy.rollout.exits import ContainerExit, list_ended_services
+from dray.deploy.rollout.exits import ContainerExit, has_ended, list_ended_services
 from dray.deploy.waiting import select_awaited_revisions
 from dray.errors import DeployTimedOut, FailedPrecondition
 from dray.model import JOB_KINDS
@@ -32,7 +34,7 @@ _STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 
 
 class Foreground:
-    """An attached `dray up`: call `prepare` before the project is applied, then `follow`."""
+    """An attached `dray up`: call `prepare` and `adapt`, apply the project, then `follow`."""
 
     def __init__(
         self, client: Client, context: Context, args: argparse.Namespace, loaded: Loaded
@@ -63,6 +65,12 @@ class Foreground:
                 )
         return list_ended_services(self._earlier)
 
+    def adapt(self, loaded: Loaded) -> Loaded:
+        """Return the project to apply."""
+        running = {t.slot.service for t in self._earlier if not (t.is_replaced or has_ended(t))}
+        project = adapt_project(loaded.project, loaded.config, self._policy, running)
+        return replace(loaded, project=project)
+
     async def follow(self, changes: Sequence[ServiceChange]) -> int:
         """Print the logs until the end, and return the command's exit code."""
         policy, warn = self._policy, self._context.warn
@@ -81,6 +89,8 @@ class Foreground:
         else:
             if never_ran := policy.monitored - {ended.slot.service for ended in self._exits}:
                 warn(f"{min(never_ran)} did not run; see `dray ps -a -p {self._project}`")
+            elif status and not policy.code_from:
+                warn(f"a container has failed, which counts as exit code {status:d}")
             return status
         if policy.code_from not in ("", *(ended.slot.service for ended in self._exits)):
             warn(f"{policy.code_from} has not finished, which counts as exit code {status:d}")

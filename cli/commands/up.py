@@ -7,11 +7,10 @@ exited then run again, and Ctrl-C stops the services.
 from __future__ import annotations
 
 import argparse
-import contextlib
 import sys
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from dray.cli.attached.flags import add_attach_flags, check_attach_flags
 from dray.cli.command_line.arguments import (
@@ -26,12 +25,11 @@ from dray.cli.command_line.arguments import (
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
-from dray.errors import DrayError, InvalidCompose
+from dray.errors import FailedPrecondition, InvalidCompose
 
 if TYPE_CHECKING:
     from dray.cli.watching.core import WatchRule
     from dray.client import Client
-    from dray.compose import Loaded
     from dray.deploy.deployment import Deployment
     from dray.model import ProjectSpec
     from dray.views import ApplyProjectResponse
@@ -212,7 +210,9 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
         context.warn("nothing was changed; `-p NAME` deploys the files as another project")
         return ExitCode.REFUSED
     if deployment.loaded.declared_services and not deployment.loaded.project.services:
-        context.warn("warning: no service is selected: all have profiles; add --profile NAME")
+        raise FailedPrecondition(
+            "no service is selected: all have profiles", hint="add --profile NAME"
+        )
     deployment.build_images()
     return asyncio.run(_apply(args, context, deployment))
 
@@ -255,6 +255,8 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 
             foreground = Foreground(client, context, args, deployment.loaded)
         rerun = await foreground.prepare() if foreground else ()
+        if foreground:
+            deployment.loaded = foreground.adapt(deployment.loaded)
         hooks = await HookWatch.begin(client, project.name) if deployment.has_pre_stop else None
         reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=rerun)
         # Imported only now, so that the deployment does not wait for the reporting code.
@@ -264,12 +266,15 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         if args.dry_run:
             return _print_dry_run_plan(context, project, reply)
         proxies = await ingress_on_demand.start_proxies(client, context) if needs_proxies else None
+        await deployment.note_exited_containers(client, reply.services)
         if foreground:
             context.err.writelines(
                 f"{line}\n" for line in change_lines(project.name, reply.services)
             )
             return await foreground.follow(reply.services)
-        await _warn_about_completed_services(client, context, deployment.loaded, reply)
+        is_plain = not (args.detach or args.wait or args.watch)
+        if is_plain and deployment.is_first and context.err.isatty():
+            context.warn("note: `dray up` does not follow the logs; `dray logs -f` does")
         view = ChangesView(project.name, reply.revision, reply.services)
         status = await report_changes_and_wait(client, context, args, project.name, view)
         if hooks is not None:
@@ -308,31 +313,6 @@ async def _wait_for_orphans(
                 await wait_until_tasks_gone(client, project, names, line.show)
     except TimeoutError:
         context.warn(f"warning: {', '.join(names)}: still being removed after {timeout_s:g} s")
-
-
-async def _warn_about_completed_services(
-    client: Client, context: Context, loaded: Loaded, reply: ApplyProjectResponse
-) -> None:
-    """Name the unchanged services that have completed: Compose would run them again."""
-    from dray.deploy.rollout.exits import has_ended
-    from dray.views import ChangeKind, SlotState
-    from dray.views.text import join_truncated
-
-    unchanged = {change.service for change in reply.services if change.kind is ChangeKind.UNCHANGED}
-    unchanged &= set(cast("dict[str, object]", loaded.config["services"]))  # no `pre_start` steps
-    project = loaded.project.name
-    with contextlib.suppress(DrayError):  # the write succeeded; the note is optional
-        tasks = (await client.list_tasks(project)).tasks if unchanged else ()
-        completed = {
-            task.slot.service
-            for task in tasks
-            if task.state is SlotState.COMPLETED and has_ended(task)
-        }
-        if names := sorted(unchanged & completed):
-            context.warn(
-                f"note: completed earlier and not run again: {join_truncated(names, 5)}; "
-                f"`dray restart {project}/{names[0]}` does that"
-            )
 
 
 def _print_dry_run_plan(

@@ -1,6 +1,6 @@
 """Wait until the containers of services exit, and exit with their code.
 
-If several fail, the last one's code counts. A container that is stopped or lost counts as 1.
+If several fail, the last one's code counts. A stopped service counts as 143, a lost container as 1.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ async def _wait_for_exits(client: Client, context: Context, project: str, names:
     """Wait for one exit of each replica that runs or is about to."""
     from dray.cli.lifecycle import fetch_services, select_services
     from dray.cli.wait.exited import ExitPoller, fetch_tasks
-    from dray.deploy.rollout.exits import ExitTracker, find_exit, has_ended
+    from dray.deploy.rollout.exits import STOPPED_EXIT_CODE, ExitTracker, find_exit, has_ended
 
     services = select_services(project, await fetch_services(client, project), names)
     revisions = {name: _select_revision(service) for name, service in services.items()}
@@ -72,9 +72,15 @@ async def _wait_for_exits(client: Client, context: Context, project: str, names:
                 slots.remove(ended.slot)
                 print(ended, file=context.out, flush=True)
                 status = ended.status or status
+                name = ended.slot.service
+                service = poller.services.get(name)
+                if ended.code is None and (service is None or service.record.spec.is_stopped):
+                    status = STOPPED_EXIT_CODE
+                    context.warn(f"{name} was stopped, which counts as exit code {status}")
         if removed := slots - {task.slot for task in poller.tasks}:
-            context.warn(f"{min(slot.service for slot in removed)} was stopped before it ran")
-            slots, status = slots - removed, status or 1
+            name = min(slot.service for slot in removed)
+            slots, status = slots - removed, STOPPED_EXIT_CODE
+            context.warn(f"{name} was stopped, which counts as exit code {status}")
         if slots:
             poller.check_updates()
             poller.check_startable()

@@ -29,6 +29,7 @@ def parse_entrypoint(text: str | None) -> tuple[str, ...]:
 def build_run_options(args: argparse.Namespace, context: Context, run: PreparedRun) -> RunOptions:
     """Return the options of a run."""
     attach = _should_attach(args, context, run)
+    _note_omitted_settings(args, context, run)
     has_input = not args.no_stdin and sys.stdin is not None
     is_terminal = sys.stdin is not None and sys.stdin.isatty()
     if args.tty:
@@ -54,6 +55,18 @@ def build_run_options(args: argparse.Namespace, context: Context, run: PreparedR
         with_aliases=args.use_aliases,
         labels=string_map(dict(label.split("=", 1) for label in args.labels)),
     )
+
+
+def _note_omitted_settings(args: argparse.Namespace, context: Context, run: PreparedRun) -> None:
+    """Say what a run lacks, if its flags suggest that it stands in for the service."""
+    container = run.spec.task.container
+    is_server = args.detach or args.service_ports or args.publish or args.use_aliases
+    is_job = run.spec.mode.kind in JOB_KINDS
+    if is_server and not is_job and (container.labels or container.healthcheck):
+        context.warn(
+            f"note: a run gets neither the labels nor the health check of {run.spec.name}; "
+            "--label sets labels"
+        )
 
 
 def _should_attach(args: argparse.Namespace, context: Context, run: PreparedRun) -> bool:

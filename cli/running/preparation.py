@@ -170,6 +170,8 @@ def _deploy_dependencies(
         if change.kind not in (ChangeKind.UNCHANGED, ChangeKind.KEPT) and not args.quiet:
             context.warn(f"{change.service}: {change.kind.name.lower()}")
     project = deployment.loaded.project
+    if len(project.services) > 1 and not args.quiet:
+        context.call(partial(deployment.note_exited_containers, changes=changes))
     revisions = {change.service: change.revision for change in changes}
     required = tuple(
         AwaitedDependency(dependency.service, dependency.condition, revisions[dependency.service])

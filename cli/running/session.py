@@ -13,6 +13,7 @@ from dray.cli.console.terminal import AttachedTerminal, terminal_size
 from dray.cli.exit_status import ExitCode
 from dray.cli.job_output import JobRunFollower
 from dray.cli.running.progress import wait_for_end, wait_for_state
+from dray.deploy.rollout.exits import STOPPED_EXIT_CODE
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import JOB_KINDS, AttemptState, Hook
 from dray.utils.timeouts import cancel_and_wait
@@ -69,7 +70,8 @@ class _RunSession:
         self._name, self._number = created.run, created.number
         self._follower = JobRunFollower(client, context, run.project, created.run)
         self._stop_requested = asyncio.Event()
-        self._was_interrupted = self._has_started = self._has_hook_failed = False
+        self._was_interrupted = self._was_stopped = False
+        self._has_started = self._has_hook_failed = False
 
     async def detach(self) -> int:
         """Print the run's name; that of a service from Compose files once it has started."""
@@ -118,6 +120,8 @@ class _RunSession:
                     await wait_for_end(self._client, self._run.project, self._name)
             except TimeoutError:  # after a drain, another task waits for a client
                 await self._client.stop_run(self._run.project, self._name)
+        if self._was_stopped and status == STOPPED_EXIT_CODE:
+            self._context.warn(f"{self._name} was stopped, which counts as exit code {status}")
         return status or int(self._has_hook_failed)
 
     async def _relay_streams(self, target: TaskTarget) -> int:
@@ -138,6 +142,7 @@ class _RunSession:
         should_stop = number in _STOP_SIGNALS or (is_interrupt and self._was_interrupted)
         self._was_interrupted |= is_interrupt
         if should_stop:
+            self._was_stopped = True
             self._stop_requested.set()
         return should_stop
 

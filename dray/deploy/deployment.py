@@ -24,6 +24,7 @@ from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.local_files import resolve_local_mounts
 from dray.deploy.notes import (
+    describe_not_rerun,
     hide_values,
     list_backup_notes,
     list_lifecycle_notes,
@@ -90,7 +91,9 @@ class Deployment:
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
         for problem in loaded.ignored:
-            output.warn(f"ignored: {problem}")
+            if not problem.path.endswith((".attach", ".develop")):  # some flags read them
+                output.warn(f"ignored: {problem}")
+        self._declared_builds = loaded.builds
         self.loaded = loaded
         self.directory = request.project_directory or os.path.dirname(request.files[0])
         self._source = build_source(request, files)
@@ -150,14 +153,25 @@ class Deployment:
         services = self._deployed.services if self._deployed else ()
         return any(service.task.container.pre_stop for service in services)
 
+    @property
+    def is_first(self) -> bool:
+        """Whether the project was not deployed before; known after `prepare`."""
+        return self._deployed is None
+
     def build_images(self) -> None:
         """Build and push the images that are missing or asked for; blocks."""
-        if self.loaded.builds:
-            from dray.deploy.images.building import build_images
+        if not self._declared_builds:
+            return
+        from dray.deploy.images.building import build_images, use_shared_images
 
+        if self.loaded.builds:
             self.loaded, self._built_images = build_images(
                 self._options, self._output, self.loaded, self._environment, self._deployed
             )
+        self.loaded, shared = use_shared_images(
+            self._options, self.loaded, self._declared_builds, self._deployed
+        )
+        self._built_images |= shared
 
     async def apply(
         self, client: Client, *, expects_proxies: bool = False, rerun: Collection[str] = ()
@@ -212,6 +226,18 @@ class Deployment:
             response.services,
             is_confidential=self.loaded.has_encrypted_variables,
         )
+
+    async def note_exited_containers(
+        self, client: Client, changes: Sequence[ServiceChange]
+    ) -> None:
+        """Name the services whose exited containers stay: Compose would run them again."""
+        project, kinds = self.loaded.project.name, (ChangeKind.UNCHANGED, ChangeKind.UPDATED)
+        declared: Any = self.loaded.config["services"]  # no `pre_start` steps
+        kept = {change.service for change in changes if change.kind in kinds} & set(declared)
+        with contextlib.suppress(DrayError):  # the write succeeded; the note is optional
+            tasks = (await client.list_tasks(project)).tasks if kept else ()
+            if names := kept & {task.slot.service for task in tasks if has_ended(task)}:
+                self._output.warn(describe_not_rerun(project, names))
 
     async def warn_if_unprotected(self, client: Client, *, wait: bool) -> None:
         """Warn of volumes that lack the replicas or the failover that the files ask for."""

@@ -19,6 +19,7 @@ from dray.model import (
     MountKind,
     ProjectSpec,
     RestartCondition,
+    ServiceSpec,
 )
 from dray.views import ServiceChange, SpecChange
 from dray.views.text import join_truncated
@@ -121,19 +122,13 @@ def list_lifecycle_notes(
     """Return the lines about new services that restart or stop unlike in `docker compose`."""
     known = {service.name for service in deployed.services} if deployed else set()
     new = [service for service in project.services if service.name not in known]
-    restarting = [
-        service.name
-        for service in new
-        if service.task.restart.condition is RestartCondition.ANY
-        if not (written := config["services"].get(service.name, {})).get("restart")
-        if not ((written.get("deploy") or {}).get("restart_policy") or {}).get("condition")
-    ]
     recreated = [
         service.name
         for service in new
         if service.task.restart.condition is not RestartCondition.NONE
         if service.mode.kind not in JOB_KINDS and not service.task.container.security.read_only
     ]
+    restarting = [service.name for service in new if has_implied_restart(service, config)]
     hooked = [service.name for service in new if service.task.container.pre_stop]
     jobs = {  # those that only `service_completed_successfully` has made jobs
         service.name: service.task.restart
@@ -159,6 +154,21 @@ def list_lifecycle_notes(
         for text, names in notes.items()
         if names
     ]
+
+
+def has_implied_restart(service: ServiceSpec, config: Mapping[str, Any]) -> bool:
+    """Return whether a service always restarts although its file sets no restart policy."""
+    written = config["services"].get(service.name, {})
+    policy = (written.get("deploy") or {}).get("restart_policy") or {}
+    is_set = written.get("restart") or policy.get("condition")
+    return service.task.restart.condition is RestartCondition.ANY and not is_set
+
+
+def describe_not_rerun(project: str, names: Collection[str]) -> str:
+    """Return the note about services with exited containers, which Compose would start again."""
+    shown = join_truncated(sorted(names), _NAMES_SHOWN_MAX)
+    command = f"dray restart {project}/{min(names)}"
+    return f"note: exited earlier and not run again: {shown}; `{command}` does that"
 
 
 def hide_values(change: ServiceChange) -> ServiceChange:

@@ -11,6 +11,7 @@ from dray.client import Client, Write
 from dray.compose.mounts.local_mounts import MountSourceKind
 from dray.deploy.deployment import Deployment, add_source_position
 from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
+from dray.deploy.notes import list_lifecycle_notes
 from dray.deploy.removed import retry_after_removal
 from dray.deploy.run_overrides import RunOverrides
 from dray.deploy.run_plan import plan_run
@@ -117,6 +118,8 @@ class RunDeployment(Deployment):
             is_scaled = written.get(spec.name) not in (None, spec.mode.replicas)
             if is_scaled and not (spec.is_stopped or spec.dray.autoscale):
                 self._output.warn(f"note: {spec.name} keeps its number of replicas as deployed")
+        for note in list_lifecycle_notes(self._deployed, plan.project, self.loaded.config):
+            self._output.warn(note)
         return plan.service, response.services
 
     async def _hold_dependencies(
@@ -138,7 +141,7 @@ class RunDeployment(Deployment):
                 plan.project, Write(dry_run=True), is_partial=True, registry_credentials=credentials
             )
             for change in preview.services:
-                if change.service in held and change.kind is ChangeKind.UPDATED:
+                if change.service in held and change.kind is not ChangeKind.UNCHANGED:
                     self._output.warn(
                         f"warning: {change.service} differs from the file, and stays as deployed; "
                         f"`dray up {change.service}` updates it"

@@ -7,7 +7,7 @@ up-does-not-attach:
   compose: "`up` follows the logs until Ctrl-C, which stops the containers"
   dray: returns when the services run or have completed, unless [a flag follows the logs](#running-in-the-foreground)
   reason: a deployment outlives its terminal
-  says: converged
+  says: does not follow the logs
 
 detach-returns-at-once:
   compose: "`up -d` returns when the containers have started"
@@ -22,9 +22,9 @@ up-waits-until-its-timeout:
   says: not done after
 
 completed-services-do-not-run-again:
-  compose: every `up` starts containers again that have exited with 0
-  dray: only after a change, with `--force-recreate`, or in the foreground
-  reason: an unchanged file changes nothing
+  compose: every `up` starts exited containers again, and `run` those of its dependencies
+  dray: only after a change, with `--force-recreate`, or in the foreground once all replicas have exited
+  reason: an unchanged file changes nothing, and a seed job must not overwrite data
   says: not run again
 
 job-container-is-removed:
@@ -45,6 +45,18 @@ completed-job-does-not-abort:
   reason: the tests have yet to run
   says: the others go on
 
+only-finished-work-succeeds:
+  compose: "`--exit-code-from`, `wait` and `run` return a stopped container's own code, even 0; an `up` that does not abort ignores failures"
+  dray: returns 143 for a stopped container (`run` only in place of 0), and 1 after such a failure
+  reason: interrupted or failed tests must not pass
+  says: which counts as exit code
+
+jobs-and-global-services-do-not-stop:
+  compose: an `up` that aborts stops all containers
+  dray: leaves running jobs and global services, and names them; `down` removes them
+  reason: a stop scales to 0 replicas, which these modes cannot
+  says: cannot be stopped
+
 failed-update-is-rolled-back:
   compose: replaces all changed containers at once, and leaves failed ones
   dray: "[updates them in turn](../concepts/rolling-updates.md); after a failure it rolls back and exits with 3"
@@ -59,6 +71,12 @@ run-start-failure-is-125:
   dray: exits with 125
   reason: scripts tell it from a failure of the command
   says: did not start
+
+run-is-no-replica:
+  compose: a run has its service's labels and health check
+  dray: has neither, and says so with `-d`, ports or aliases
+  reason: proxies would send it the service's requests, and a failing check would stop it
+  says: neither the labels nor the health check
 
 run-volume-is-declared:
   compose: "`run -v NAME:/path` creates a volume outside the project if the file has no NAME"

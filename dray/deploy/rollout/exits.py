@@ -14,6 +14,7 @@ from dray.model import AttemptState, SlotKey
 from dray.names import TaskId
 from dray.views import SlotState, Task
 
+STOPPED_EXIT_CODE: Final = 143  # 128 + SIGTERM; nodes report no code of what they stop
 UNKNOWN_TIMEOUT_S: Final = 60.0  # outlasts an election, or the restart of a node's daemon
 
 _ContainerKey: TypeAlias = "tuple[SlotKey, TaskId | None, int]"

@@ -205,6 +205,34 @@ run-builds-its-image:
     - compose run --rm --quiet-build app cat /version | tail -n 1
     - echo two >version; compose run --rm --build app cat /version | tail -n 1
 
+run-uses-the-image-that-another-service-builds:
+  compose:
+    services:
+      builder: {<<: *idle, build: ., image: "${PROJECT}-shared"}
+      api: {image: "${PROJECT}-shared", deploy: {placement: {constraints: [node.hostname != host1]}}}
+  files: {Dockerfile: "FROM dray-test/busybox:1\nCOPY version /\n", version: "shared\n"}
+  steps:
+    - compose up --wait builder
+    - compose run --rm --no-deps api cat /version
+
+run-after-a-completed-dependency:
+  compose:
+    services:
+      app: {<<: *box, command: cat /d/log, volumes: ["data:/d"], depends_on: {seed: {condition: service_completed_successfully}}}
+      seed: {<<: *box, command: sh -c 'echo seed >> /d/log', volumes: ["data:/d"]}
+    volumes: {data: }
+  steps:
+    - {do: compose run --rm app, differs: {job-container-is-removed: [containers]}}
+    - {do: compose run --rm app, differs: {completed-services-do-not-run-again: [stdout, containers, volumes]}}
+
+run-of-a-service-with-labels-and-a-health-check:
+  compose:
+    services: {app: {<<: *idle, labels: {of: "${PROJECT}"}, healthcheck: {test: "true"}}}
+  steps:
+    - compose run --rm -d -l run=$PROJECT -v .:/here app >/dev/null
+    - {do: "docker ps -q -f label=of=$PROJECT | wc -l", differs: {run-is-no-replica: [stdout]}}
+    - {do: "docker ps -q -f label=run=$PROJECT -f health=none | wc -l", differs: {run-is-no-replica: [stdout]}}
+
 run-pull-policy:
   compose:
     services: {app: {<<: *idle, pull_policy: always}}

@@ -90,6 +90,48 @@ up-exit-code-from-fails-if-the-tests-cannot-start:
     - bash ci --exit-code-from tests tests
     - bash ci --exit-code-from typo typo
 
+up-exit-code-from-ignores-the-health-of-the-tests:
+  compose: {services: {web: *idle}}
+  files:
+    <<: *ci
+    test.yaml: {services: {web: {<<: *sick, restart: always, command: [sh, -c, "sleep 8; echo out:passed"]}}}
+  steps:
+    - compose up --wait
+    - COMPOSE_FILE=test.yaml bash ci --exit-code-from web
+
+up-abort-on-container-exit-ignores-health:
+  compose: {services: {web: *idle}}
+  files: {<<: *ci, test.yaml: {services: {web: {<<: *sick, command: [sh, -c, "sleep 8; echo out:passed"]}}}}
+  steps:
+    - compose up --wait
+    - COMPOSE_FILE=test.yaml bash ci --abort-on-container-exit
+
+up-exit-code-from-runs-placed-tests-once:
+  compose:
+    services:
+      tests:
+        <<: *box
+        command: [sh, -c, "echo ran >> /d/log"]
+        volumes: ["data:/d"]
+        deploy: {placement: {constraints: [node.hostname == host1]}}
+    volumes: {data: {}}
+  steps:
+    - compose up --exit-code-from tests
+
+up-exit-code-from-never-tests-the-old-version:
+  compose:
+    services:
+      web:
+        <<: *box
+        command: [sh, -c, "echo out:${V:-1} > /d/v; trap 'sleep 5; rm /d/v; exit' TERM; sleep 9999 & wait"]
+        volumes: ["data:/d"]
+      tests: {<<: *box, command: [sh, -c, "until grep out /d/v; do sleep 1; done"], volumes: ["data:/d"]}
+    volumes: {data: {}}
+  files: *ci
+  steps:
+    - compose up --wait web
+    - V=2 bash ci --exit-code-from tests
+
 up-abort-on-container-exit-stops-the-others:
   compose: {services: {db: *idle, tests: {<<: *tests, depends_on: [db]}}}
   steps:
@@ -163,6 +205,12 @@ wait-for-several-services-and-remove-the-project:
       last: {<<: *box, command: [sh, -c, "sleep 18; exit 3"]}
   steps:
     - compose up -d >&2 && compose wait --down-project first last | grep -o 'code .*'
+
+wait-for-a-service-that-is-removed:
+  compose: {services: {web: *idle}}
+  steps:
+    - compose up --wait
+    - (sleep 8; compose down >&2) & compose wait web >&2; echo $?; wait
 
 # --- which containers are kept ---
 
@@ -311,6 +359,16 @@ up-does-not-take-inactive-profiles-for-orphans:
     - {do: compose up --wait, stderr: --remove-orphans}
     - compose up --wait --remove-orphans
 
+up-fails-if-no-profile-selects-a-service:
+  compose: {services: {debug: {<<: *idle, profiles: [debug]}}}
+  steps:
+    - compose up --wait
+
+up-is-silent-about-develop-and-attach:
+  compose: {services: {web: {<<: *idle, attach: false, develop: {watch: [{action: restart, path: .}]}}}}
+  steps:
+    - {do: compose up --wait, stderr: develop|attach}
+
 up-removes-orphans-beside-a-named-service:
   compose: {services: {web: *idle, db: *idle}}
   files: {more.yaml: {services: {old: *idle}}}
@@ -364,6 +422,7 @@ up-returns-at-other-moments:
   steps:
     - {do: "CODE=3 bash ci --abort-on-container-exit job late >&2", differs: {completed-job-does-not-abort: [exit]}}
     - {do: "compose up -d typo >&2; echo $?; compose down >&2", differs: {detach-returns-at-once: [stdout]}}
+    - terminal compose up once >&2; compose down >&2
     - {do: "compose up once | grep -c out:", differs: {up-does-not-attach: [exit, stdout]}}
     - {do: compose up --wait --timeout 20 sick, differs: {up-waits-until-its-timeout: [exit]}}
 
@@ -378,3 +437,41 @@ up-keeps-what-has-completed-or-served:
     - {do: compose up --wait, differs: {job-container-is-removed: [containers]}}
     - {do: compose up --wait, differs: {completed-services-do-not-run-again: [containers]}}
     - {do: DO=false compose up --wait --no-deps web, differs: {failed-update-is-rolled-back: [exit, containers]}}
+
+stopped-or-failed-containers-are-no-success:
+  compose:
+    services:
+      calm: {<<: *box, command: [sh, -c, "trap 'exit 0' TERM; echo ready; sleep 9999 & wait"]}
+      other: *tests
+  files: *ci
+  steps:
+    - do: set -m; compose run --rm -T calm > log & eventually grep -q ready log; kill $!; wait $!
+      settle: true
+      differs: {only-finished-work-succeeds: [exit]}
+    - {do: bash ci --exit-code-from calm, differs: {only-finished-work-succeeds: [exit]}}
+    - {do: CODE=3 bash ci --no-log-prefix other, differs: {only-finished-work-succeeds: [exit]}}
+    - compose up --wait calm
+    - do: (sleep 8; compose down >&2) & compose wait calm >&2; echo $?; wait
+      differs: {only-finished-work-succeeds: [stdout]}
+
+up-with-one-exited-replica:
+  compose:
+    services:
+      web: {<<: *box, scale: 2, command: [sh, -c, "until test -s /code; do sleep 1; done; exit $$(cat /code; rm /code)"]}
+      tests: {<<: *tests, profiles: [tests], depends_on: [web]}
+  steps:
+    - compose up --wait
+    - {do: "compose exec -T --index 2 web sh -c 'echo 0 > /code'", settle: true}
+    - {do: compose up --exit-code-from tests tests, differs: {completed-services-do-not-run-again: [containers]}}
+    - compose up --wait --force-recreate
+    - {do: "compose exec -T --index 2 web sh -c 'sleep 6; echo 3 > /code'", settle: true}
+    - {do: compose up --wait, differs: {completed-services-do-not-run-again: [containers, exit]}}
+
+up-aborts-beside-a-job-and-a-global-service:
+  compose:
+    services:
+      agent: {<<: *idle, deploy: {mode: global}}
+      job: {<<: *idle, deploy: {mode: replicated-job}}
+      tests: {<<: *tests, depends_on: [agent]}
+  steps:
+    - {do: compose up --exit-code-from tests, differs: {jobs-and-global-services-do-not-stop: [containers]}}

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.app import main
+from dray.cli.attached.adaptation import adapt_project
 from dray.cli.attached.core import AbortPolicy
 from dray.cli.exit_status import ExitCode
 from dray.deploy.rollout.exits import (
@@ -13,9 +14,16 @@ from dray.deploy.rollout.exits import (
     ExitTracker,
     list_ended_services,
 )
-from dray.model import AttemptReport, AttemptState
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    Dependency,
+    FailureAction,
+    ProjectSpec,
+    RestartCondition,
+)
 from dray.views import JobResult, SlotState, Task
-from tests.builders import a_slot, task_id
+from tests.builders import a_service, a_slot, task_id
 
 
 def build_task(code=None, *, number=1, revision=2, **fields):
@@ -103,3 +111,20 @@ def test_contradicting_flags_are_refused(flag, capsys):
     """Before any file is read."""
     assert main(["up", "--attach", "web", flag], {}) == ExitCode.USAGE
     assert flag.partition("=")[0] in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("restart", "condition"), [("", "NONE"), ("always", "ANY")])
+def test_only_the_tests_are_adapted(restart, condition):
+    """They wait for running services, but never in a cycle, and keep a written restart policy."""
+    report = replace(a_service("report"), depends_on=(Dependency("tests"),))
+    project = ProjectSpec(
+        "shop", services=(a_service("tests"), report, a_service("new"), a_service())
+    )
+    config, running = {"services": {"tests": {"restart": restart}}}, {"report", "tests", "web"}
+    policy = AbortPolicy(frozenset(running))
+    assert adapt_project(project, config, policy, running) == project
+    tests, *others = adapt_project(project, config, replace(policy, **FROM_TESTS), running).services
+    assert tuple(others) == project.services[1:]
+    assert tests.depends_on == (Dependency("web", required=False),)
+    assert tests.update.failure_action is FailureAction.CONTINUE
+    assert tests.task.restart.condition is RestartCondition[condition]
