@@ -98,11 +98,10 @@ class KeyringRecord:
 
 @dataclass(frozen=True, slots=True)
 class RevisionCounter:
-    """The highest revision number that a service has had, and its last write's grace period."""
+    """The highest revision number that a service has had."""
 
     service: str
     service_revision: ServiceRevision
-    stop_grace_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -101,9 +101,9 @@ def test_no_verb_shows_the_help(capsys: Capture) -> None:
 @pytest.mark.parametrize(
     "arguments",
     [
-        ["--parallel", "1", "up"],
+        ["--ansi", "never", "up"],
         ["up", "-d", "--no-start"],
-        ["--dry-run", "exec", "web", "ls"],
+        ["exec", "-d", "web", "ls"],
         ["up", "--scale", "web"],
         ["versio"],
         ["star"],
@@ -193,7 +193,7 @@ def test_flags_of_everyday_scripts(arguments: list[str]) -> None:
     given, rest = _parser().parse_known_args(arguments)
     assert (given.verb, rest) == (arguments[0], [])
     if "--wait-timeout" in arguments:
-        assert given.wait_timeout == 60
+        assert given.timeout == 60
 
 
 def test_common_options_stand_before_and_after_the_verb() -> None:

@@ -1,1 +1,0 @@
-"""Runs `dray up` in the foreground: prints logs, and stops services when a container exits."""

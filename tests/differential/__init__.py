@@ -1,1 +1,0 @@
-"""Compares dray with `docker compose`; see README.md."""

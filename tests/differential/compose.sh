@@ -1,3 +1,0 @@
-#!/bin/sh
-# The command `compose` of a scenario. PROGRAM is the quoted command line of Compose or dray.
-eval "exec $PROGRAM \"\$@\""
