@@ -11,9 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.errors import DrayError
 from dray.restic import output, process, runner
-from dray.restic.failures import Failure
 from dray.utils.pidfd import open_process
 from tests.restic_targets import (
     PASSWORD,
@@ -311,10 +309,7 @@ def test_a_full_local_disk_and_damaged_data_are_told_apart(tmp_path, repository,
     snapshot_id = run(back_up(repository, volume)).snapshot_id
     with mount_tmpfs(tmp_path / "small", "100k") as small:
         fail(restore(repository, snapshot_id, small), "local-disk-full")
-        with pytest.raises(DrayError) as raised:
-            run(back_up(open_repository(small, target), _fill(volume)))
-        # restic 0.14 may first blame a file, without a cause, and dray stops it at that point.
-        assert raised.value.context["reason"] in ("local-disk-full", Failure.UNREADABLE.value)
+        fail(back_up(open_repository(small, target), _fill(volume)), "local-disk-full")
     pack = max(target.glob("data/*/*"), key=lambda path: path.stat().st_size)
     pack.write_bytes(bytes(100) + pack.read_bytes()[100:])
     fail(restore(repository, snapshot_id, tmp_path / "out"), "damaged")
