@@ -104,8 +104,7 @@ def mounts() -> set[Thing]:
     return {
         Thing("mount", f"{number}:{point}", point)
         for number, point in _mount_points()
-        # `ip netns` mounts their directory on itself at its first use, for good.
-        if not f"{point}/".startswith(NAMED_NAMESPACES)
+        if not point.startswith(NAMED_NAMESPACES)
     }
 
 

@@ -63,6 +63,9 @@ FAULT_LINE: Final = 6  # of the test function
 @contextlib.contextmanager
 def cleaned(folder: Path) -> Iterator[None]:
     """Remove afterwards what the faulty tests leave on the machine itself."""
+    named = Path("/run/netns")  # which `ip netns` mounts on itself when it is used first
+    had_named = named.exists()
+    was_mounted = f" {named} " in Path("/proc/self/mountinfo").read_text()
     try:
         yield
     finally:
@@ -74,6 +77,10 @@ def cleaned(folder: Path) -> Iterator[None]:
             ["rmdir", str(CGROUP)],
         ):
             subprocess.run(command, check=False, capture_output=True)
+        if not was_mounted:
+            subprocess.run(["umount", str(named)], check=False, capture_output=True)
+        if not had_named and named.exists():
+            named.rmdir()
 
 
 @pytest.fixture
