@@ -25,12 +25,26 @@ from dray.errors import DrayError
 
 # Allocations between garbage collections. Commands are short-lived, so collecting is wasted time.
 GC_THRESHOLD: Final = 100_000
-# Flags that `docker compose` accepts before its verb. Each takes a value.
-COMPOSE_FLAGS_BEFORE_VERB: Final = frozenset(
-    {"-f", "--file", "-p", "--project-name", "--project-directory", "--profile", "--env-file"}
-)
-# dray's global flags, and whether each takes a value. They are not moved after the verb.
-TAKES_VALUE_BY_GLOBAL_FLAG: Final = {"--host": True, "--context": True, "--insecure": False}
+# Flags that `docker compose` accepts before its verb, and whether each takes a value.
+TAKES_VALUE_BY_MOVED_FLAG: Final = {
+    "--file": True,
+    "--project-name": True,
+    "--project-directory": True,
+    "--profile": True,
+    "--env-file": True,
+    "--dry-run": False,
+    "--all-resources": False,
+}
+# After some verbs these mean something else, such as --follow.
+LONG_FLAG_BY_SHORT: Final = {"-f": "--file", "-p": "--project-name"}
+# Global flags, and whether each takes a value. They are not moved after the verb.
+TAKES_VALUE_BY_GLOBAL_FLAG: Final = {
+    "--host": True,
+    "--context": True,
+    "--insecure": False,
+    "--ansi": True,
+    "--progress": True,
+}
 EXAMPLES_HEADING: Final = "examples:"
 HELP_COLUMNS_MIN: Final = 30
 HELP_COLUMNS_DEFAULT: Final = 80  # when the output is not a terminal
@@ -56,6 +70,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
         "revert": "roll back a service, or a project's last deployment",
         "promote": "continue a canary or blue-green update now",
         "run": "run a job now, or a command in a new container",
+        "wait": "wait until containers exit, and return their exit code",
         "jobs": "list jobs, with their last and next runs",
         "ingress": "route host names to services, with HTTPS certificates",
     },
@@ -173,12 +188,15 @@ def _parse_and_run(arguments: Sequence[str], environment: Mapping[str, str] | No
         parser.print_help()
         return ExitCode.USAGE
     module = _module(verb)
-    from dray.cli.context import Context
+    from dray.cli.context import Context, print_message
     from dray.cli.settings import CliSettings
 
     if not hasattr(args, "settings"):  # daemons keep their own GC settings
         gc.set_threshold(GC_THRESHOLD)
     settings = CliSettings.load(vars(args), environment)
+    if hasattr(args, "files"):  # a command for Compose projects
+        for warning in settings.list_display_warnings(is_terminal=sys.stderr.isatty()):
+            print_message(f"warning: {warning}", sys.stderr)
     try:
         status: int = module.run(args, Context(settings, sys.stdout, sys.stderr))
     except ModuleNotFoundError as error:
@@ -206,16 +224,17 @@ def _move_flags_after_verb(arguments: list[str]) -> list[str]:
     index = 0
     global_flags: list[str] = []
     moved: list[str] = []
+    takes_value = TAKES_VALUE_BY_MOVED_FLAG | TAKES_VALUE_BY_GLOBAL_FLAG
     while index < len(arguments):
-        name, equals, _ = arguments[index].partition("=")
-        if name not in COMPOSE_FLAGS_BEFORE_VERB and name not in TAKES_VALUE_BY_GLOBAL_FLAG:
+        flag = arguments[index]
+        if long_flag := LONG_FLAG_BY_SHORT.get(flag[:2]):
+            flag = f"{long_flag}={flag[2:].removeprefix('=')}" if flag[2:] else long_flag
+        name, equals, _ = flag.partition("=")
+        if name not in takes_value:
             break
-        count = 2 if TAKES_VALUE_BY_GLOBAL_FLAG.get(name, True) and not equals else 1
-        first, *value = arguments[index : index + count]
-        if name in TAKES_VALUE_BY_GLOBAL_FLAG:
-            global_flags += [first, *value]
-        else:  # after some verbs, -f means --follow
-            moved += [f"--file{first[2:]}" if name == "-f" else first, *value]
+        count = 2 if takes_value[name] and not equals else 1
+        target = global_flags if name in TAKES_VALUE_BY_GLOBAL_FLAG else moved
+        target += [flag, *arguments[index + 1 : index + count]]
         index += count
     if moved and index >= len(arguments):
         raise UsageError(f"no command after {' '.join(arguments)}", hint="see `dray --help`")
@@ -372,6 +391,7 @@ class _TopLevelParser(_Parser):
             epilog="`dray COMMAND --help` shows a command's options and examples.",
         )
         _add_global_flags(parser)
+        _add_display_flags(parser)
         for title, verbs in VERB_HELP_GROUPS.items():
             group = parser.add_argument_group(f"{title.lower()} commands")
             for verb, summary in verbs.items():
@@ -382,6 +402,7 @@ class _TopLevelParser(_Parser):
 def _parser() -> _Parser:
     parser = _TopLevelParser(prog="dray")
     _add_global_flags(parser)
+    _add_display_flags(parser)
     parser.set_defaults(verb=None)
     parser.add_subparsers(metavar="COMMAND", dest="verb", parser_class=_VerbParser)
     return parser
@@ -448,4 +469,21 @@ def _add_global_flags(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         default=argparse.SUPPRESS,
         help="connect to other hosts without TLS; an eavesdropper can take over the cluster",
+    )
+
+
+def _add_display_flags(parser: argparse.ArgumentParser) -> None:
+    """Add the flags that are accepted only before the verb, as in Compose."""
+    parser.add_argument(
+        "--ansi",
+        choices=("auto", "never", "always"),
+        metavar="WHEN",
+        help="never: no colours or redrawing; always: coloured logs in pipes too (default: "
+        "$COMPOSE_ANSI, or auto)",
+    )
+    parser.add_argument(
+        "--progress",
+        choices=("auto", "tty", "plain", "quiet"),
+        metavar="MODE",
+        help="tty, plain or quiet (default: $COMPOSE_PROGRESS, or auto)",
     )

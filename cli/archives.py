@@ -234,9 +234,11 @@ class TarStream:
         try:
             with (
                 io.BufferedWriter(_QueueWriter(queue, is_cancelled), CHUNK_BYTES) as file,
-                tarfile.open(fileobj=file, mode="w|", dereference=self._follow_links) as archive,
+                tarfile.open(fileobj=file, mode="w|") as archive,
             ):
-                archive.add(self._source_path, self._entry_name, filter=self._count_content_bytes)
+                # Links inside a directory stay links, as with `docker cp -L`.
+                path = self._source_path.resolve() if self._follow_links else self._source_path
+                archive.add(path, self._entry_name, filter=self._count_content_bytes)
             queue.put(None)
         except (OSError, tarfile.TarError) as error:
             queue.put(error)

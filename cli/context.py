@@ -37,7 +37,7 @@ class Context:
     def __post_init__(self) -> None:
         """Escape control characters in everything that the command prints."""
         object.__setattr__(self, "out", escape_stream(self.out))
-        object.__setattr__(self, "err", escape_stream(self.err))
+        object.__setattr__(self, "err", escape_stream(self.err, self.settings.progress))
 
     @property
     def is_color(self) -> bool:

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.console.status_line import StatusLine
 from dray.cli.views.log_lines import LogLineFormatter
 from dray.errors import DrayError, FailedPrecondition
 from dray.names import TaskId
 from dray.utils.terminal_text import get_raw_stream
-from dray.views import LogLine, LogPositions, LogQuery, LogStream, SlotState, WatchKind
+from dray.views import LogLine, LogPositions, LogQuery, LogStream
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
@@ -24,7 +23,6 @@ RETRY_INTERVAL_S: Final = 1.0  # after the log stream broke
 LOG_STALL_TIMEOUT_S: Final = (
     5.0  # without a line, after which the stream is not waited for any more
 )
-_WAITING_STATES: Final = frozenset({SlotState.PENDING, SlotState.STARTING})
 
 
 class JobRunFollower:
@@ -45,10 +43,9 @@ class JobRunFollower:
             tuple[TaskId, int], int
         ] = {}  # time of each attempt's last line
         self._line_printed = asyncio.Event()
-        self.has_no_output = True
-        """Whether it has written nothing yet."""
+        self._has_no_output = True
 
-    async def stream_until_finished(self) -> None:
+    async def stream_until(self, finished: Awaitable[None]) -> None:
         """Print the run's output until it finishes, and warn if lines are missing.
 
         Raises:
@@ -56,7 +53,7 @@ class JobRunFollower:
         """
         showing = asyncio.create_task(self._follow_logs(), name="output of the run")
         try:
-            await self._wait_for_state_or_end()
+            await finished
             await self._wait_for_last_lines()
         finally:
             showing.cancel()
@@ -76,42 +73,13 @@ class JobRunFollower:
         query = LogQuery(self._project, (self._run_name,), tail=1)
         with contextlib.suppress(DrayError, TimeoutError):  # the caller asks for the rest
             last = [line async for reply in self._client.stream_logs(query) for line in reply.lines]
-            while not self.has_no_output and not all(map(self._has_printed, last)):
+            while not self._has_no_output and not all(map(self._has_printed, last)):
                 self._line_printed.clear()
                 async with asyncio.timeout(LOG_STALL_TIMEOUT_S):
                     await self._line_printed.wait()
 
     def _has_printed(self, line: LogLine) -> bool:
         return self._last_printed_ns_by_attempt.get((line.task_id, line.attempt), 0) >= line.unix_ns
-
-    async def wait_until_running(self) -> bool:
-        """Wait until its container runs; return False if the run is over before that."""
-        return await self._wait_for_state_or_end(SlotState.RUNNING)
-
-    async def _wait_for_state_or_end(self, awaited: SlotState | None = None) -> bool:
-        """Wait for a state or the end of the run, showing meanwhile why it has not started."""
-        kinds = (WatchKind.SERVICE, WatchKind.TASK)
-        exists = False
-        with StatusLine(self._context.err) as status:
-            async for reply in self._client.watch(
-                kinds, self._project, is_patient=True, with_environment=False
-            ):
-                exists = exists and not reply.is_reset
-                for change in reply.changes:
-                    service, task = change.service, change.task
-                    if service is not None and service.record.spec.name == self._run_name:
-                        exists = not change.is_deleted
-                        if change.is_deleted:
-                            return False
-                    if task is None or task.slot.service != self._run_name:
-                        continue
-                    if task.state is awaited:
-                        return True
-                    if task.state in _WAITING_STATES and task.reason:
-                        status.show(f"{self._run_name}: {task.reason}")
-                if reply.is_complete and not exists:
-                    return False
-        return False
 
     async def _follow_logs(self) -> None:
         query = LogQuery(self._project, (self._run_name,), follow=True)
@@ -129,7 +97,7 @@ class JobRunFollower:
             self._log_positions.note((line,))
             self._last_printed_ns_by_attempt[line.task_id, line.attempt] = line.unix_ns
             self._line_printed.set()
-            self.has_no_output = False
+            self._has_no_output = False
             file = self._context.err if line.stream is LogStream.STDERR else self._context.out
             get_raw_stream(file).write(
                 self._formatters_by_stream[line.stream or LogStream.STDOUT].format_line(line)

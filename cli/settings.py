@@ -29,14 +29,29 @@ class CliSettings(ConnectionSettings):
     Attributes:
         output_format: Table, JSON or YAML; None for the command's default.
         is_color: Whether output to a terminal may use colours.
+        ansi: The value of `--ansi` or `COMPOSE_ANSI`.
+        progress: The value of `--progress` or `COMPOSE_PROGRESS`.
     """
 
     output_format: OutputFormat | None = None
     is_color: bool = True
+    ansi: str = "auto"
+    progress: str = "auto"
 
     def __repr__(self) -> str:
         """Return the settings without the environment, which may hold secrets."""
         return f"CliSettings(hosts={self.hosts}, output_format={self.output_format})"
+
+    def list_display_warnings(self, *, is_terminal: bool) -> list[str]:
+        """Return a warning for each display setting that cannot be applied."""
+        warnings = []
+        if self.ansi not in ("auto", "never", "always"):
+            warnings.append("COMPOSE_ANSI has no effect unless it is never or always")
+        if self.progress not in ("auto", "tty", "plain", "quiet"):
+            warnings.append("COMPOSE_PROGRESS has no effect unless it is tty, plain or quiet")
+        if self.progress == "tty" and not is_terminal:
+            warnings.append("progress is plain, not tty: standard error is not a terminal")
+        return warnings
 
     @staticmethod
     def _parse_extra_fields(
@@ -45,9 +60,15 @@ class CliSettings(ConnectionSettings):
         environment: Mapping[str, str],
         /,
     ) -> dict[str, Any]:
+        ansi = flags.get("ansi") or environment.get("COMPOSE_ANSI") or "auto"
+        progress = flags.get("progress") or environment.get("COMPOSE_PROGRESS") or "auto"
         return {
+            "ansi": ansi,
+            "progress": "plain" if (ansi, progress) == ("never", "auto") else progress,
             "output_format": _parse_output_format(values.get("format")),
-            "is_color": not (environment.get("NO_COLOR") or flags.get("no_color")),
+            "is_color": not (
+                environment.get("NO_COLOR") or flags.get("no_color") or ansi == "never"
+            ),
         }
 
 

@@ -217,7 +217,7 @@ LAYERS: Final = (
         needs_root=True,
     ),
     replace(
-        _tests("upstream", 3600, root=True), is_optional=True, has_labs=True, after=("builds",)
+        _tests("upstream", 7200, root=True), is_optional=True, has_labs=True, after=("builds",)
     ),
 )
 

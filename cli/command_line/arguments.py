@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from dray.cli.settings import OutputFormat
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from dray.deploy.files import FileSelection
 
 DEFAULT_WAIT_TIMEOUT: Final = "5m"
+WAIT_TIMEOUT_S_MAX: Final = 7 * 86_400.0  # for `--wait-timeout 0`, which has no limit in Compose
 TIMESTAMP_UNIX_S_MAX: Final = (
     9_000_000_000  # the year 2255; milliseconds, taken for seconds, are beyond it
 )
@@ -114,7 +116,7 @@ def add_compose_load_flags(
         parser.add_argument(f"--{flag}", dest=name, action="append", metavar=metavar, help=text)
 
 
-def add_compose_flags(parser: argparse.ArgumentParser) -> None:
+def add_compose_flags(parser: argparse.ArgumentParser, *, has_short_project: bool = True) -> None:
     """Add the `docker compose` flags that select and load a project."""
     parser.add_argument(
         "-f",
@@ -124,7 +126,8 @@ def add_compose_flags(parser: argparse.ArgumentParser) -> None:
         metavar="FILE",
         help="Compose file; repeat to merge (default: $COMPOSE_FILE, compose.yaml here or above)",
     )
-    parser.add_argument("-p", "--project-name", metavar="NAME", help="name of the project")
+    short = ["-p"] if has_short_project else []
+    parser.add_argument(*short, "--project-name", metavar="NAME", help="name of the project")
     add_compose_load_flags(
         parser,
         directory="base directory of relative paths",
@@ -158,11 +161,43 @@ def add_wait_flags(parser: argparse.ArgumentParser) -> None:
     add_timeout_flag(parser, "how long to wait; the operation continues afterwards")
 
 
+def add_stop_flags(parser: argparse.ArgumentParser) -> None:
+    """Add `-t` and the wait flags, for commands that stop containers; see `read_stop_grace_s`."""
+    parser.add_argument(
+        "-t",
+        "--stop-timeout",
+        type=parse_duration_s,
+        metavar="DURATION",
+        help="time between the stop signal and SIGKILL (default: stop_grace_period)",
+    )
+    add_wait_flags(parser)
+
+
+def read_stop_grace_s(args: argparse.Namespace, warn: Callable[[str], None]) -> float | None:
+    """Return the value of `-t`; warn if `--timeout` looks like Compose's long form of it."""
+    grace_s: float | None = args.stop_timeout
+    if grace_s is None and isinstance(args.timeout, _BareSeconds):
+        seconds = f"{args.timeout:g}"
+        warn(
+            f"warning: --timeout only limits how long dray waits; write -t {seconds} for the time "
+            f"that containers get to stop, as in docker compose, or else --timeout {seconds}s"
+        )
+    return grace_s
+
+
+class _BareSeconds(float):
+    """A duration without a unit, the only form that `docker compose` accepts."""
+
+
+def _parse_timeout_s(text: str) -> float:
+    return _BareSeconds(text) if text.isdecimal() else parse_duration_s(text)
+
+
 def add_timeout_flag(parser: argparse.ArgumentParser, text: str) -> None:
     """Add `--timeout`, with a help text to which the default is appended."""
     parser.add_argument(
         "--timeout",
-        type=parse_duration_s,
+        type=_parse_timeout_s,
         default=parse_duration_s(DEFAULT_WAIT_TIMEOUT),
         metavar="DURATION",
         help=f"{text} (default: {DEFAULT_WAIT_TIMEOUT})",

@@ -16,11 +16,14 @@ _STOP_HINT: Final = "`dray stop SERVICE` stops its containers and keeps the serv
 _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "apply": "`dray up -f FILE`",
     "attach": "`dray logs -f SERVICE` follows its output",
+    "bridge": "dray runs Compose files without conversion: `dray up`",
     "build": "`dray up --build` builds the images and deploys them",
+    "commit": "run `docker commit` on the node; `dray ps -q SERVICE` prints the container's id",
     "create": "`dray up` creates services and starts them",
     "delete": "`dray down SERVICE` removes a service, `dray down` its project",
     "deploy": "`dray up`",
     "describe": "`dray explain SERVICE` shows its state, and why",
+    "export": "`dray cp SERVICE:/ -` writes a container's files as a tar archive",
     "get": _LIST_COMMANDS_HINT,
     "df": "`dray system df` shows the disk space in use on the nodes",
     "image": "`dray images` lists those of all nodes, `dray system prune` frees space",
@@ -30,6 +33,7 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "network": "networks are created with the services of a file: `dray up`",
     "pause": f"containers cannot be paused; {_STOP_HINT}",
     "prune": "`dray system prune` removes unused images",
+    "publish": "keep the files in git; `dray sync` deploys them from there",
     "pull": "`dray up` pulls missing images, and `dray up --pull` newer ones",
     "push": "`dray up --build` sends the images that it builds to the nodes",
     "rm": "`dray down SERVICE` removes a service, `dray down` its project",
@@ -66,54 +70,65 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "unpause": "`dray start SERVICE` starts what was stopped",
     "update": "change the Compose file, then `dray up`",
     "volumes": "`dray volume ls`",
-    "wait": "`dray up` waits for jobs; `dray logs -f SERVICE` exits with the job",
 }
 
-_GRACE_PERIOD_HINT: Final = (
-    "`stop_grace_period` in the file sets how long a container may take to stop"
+_RENEW_VOLUMES_HINT: Final = (
+    "`dray stop SERVICE` and `dray volume rm` remove an anonymous volume; see `dray volume ls`"
 )
-_FOLLOW_LOGS_HINT: Final = "`dray logs -f` shows the output of services"
-_REPLICA_INDEX_HINT: Final = "write SERVICE.N for one replica of a service"
-_RUN_PORTS_HINT: Final = "`dray run` publishes no ports; `dray port` shows those of services"
-_TASK_STATES_HINT: Final = "`dray ps --format json` has the state of every task"
+_DIGESTS_HINT: Final = "`dray up` pins tags to digests; `dray config --deployed` shows them"
+_RESOLVED_CONFIG_HINT: Final = "the file is printed as it is deployed; see also --no-interpolate"
+
+# For every command that lacks the flag.
+_HINTS_BY_FLAG: Final = {
+    "--all-resources": "only `dray config` takes it; nodes create what their containers use",
+    "--ansi": "write it before the command",
+    "--dry-run": "this command has no preview; `dray up --dry-run` previews a deployment",
+    "--progress": "write it before the command",
+}
 
 # By command; "" holds the global flags. The flag "" is the fallback for all others.
 _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
     "": {
-        "--ansi": "NO_COLOR=1 turns colours off",
-        "--dry-run": "`dray up --dry-run` shows what would be done",
-        "--progress": "progress is only drawn on terminals",
+        "--compatibility": "leave it out: `deploy:` always applies, and names keep their hyphens",
+        "--no-ansi": "write `--ansi never`",
+        "--parallel": "`deploy.update_config.parallelism` limits a service's updates",
+        "--verbose": "`dray events` and `dray explain SERVICE` show what happens, and why",
     },
-    "cp": {"--index": _REPLICA_INDEX_HINT},
+    "config": {
+        "--lock-image-digests": _DIGESTS_HINT,
+        "--models": "dray does not run models",
+        "--no-consistency": "name all files of the project with -f; it is always checked",
+        "--no-env-resolution": _RESOLVED_CONFIG_HINT,
+        "--no-normalize": _RESOLVED_CONFIG_HINT,
+        "--no-path-resolution": _RESOLVED_CONFIG_HINT,
+        "--resolve-image-digests": _DIGESTS_HINT,
+        "--variables": "--no-interpolate shows the variables, --environment their values",
+    },
+    "cp": {"--all": "name the container of a run as `dray ps` lists it"},
     "down": {
         "--rmi": "images stay on the nodes until `dray system prune --all`",
-        "-t": _GRACE_PERIOD_HINT,
     },
-    "exec": {
-        "-d": "dray exec SERVICE sh -c 'COMMAND >/dev/null 2>&1 &'",
-        "--detach": "dray exec SERVICE sh -c 'COMMAND >/dev/null 2>&1 &'",
+    "events": {
+        "": "`dray events --follow --service SERVICE` follows a service; see `dray events --help`",
+        "--json": "`dray events --follow --format json` streams the cluster's events",
+        "--until": "without --follow, `dray events` ends with the newest event",
     },
-    "logs": {"--index": _REPLICA_INDEX_HINT},
+    "images": dict.fromkeys(
+        ("-q", "--quiet", "--file", "--project-name"),
+        "`dray config --images` names a project's images; `dray images --format json` has the ids",
+    ),
     "ps": {
-        "--filter": _TASK_STATES_HINT,
-        "--services": "`dray config --services` names those of the file",
-        "--status": _TASK_STATES_HINT,
+        "--no-trunc": "`dray ps --format json` abbreviates nothing",
+        "--orphans": "they are always listed; `dray ps $(dray config --services)` omits them",
     },
-    "restart": {"-t": _GRACE_PERIOD_HINT},
-    "run": {
-        "--publish": _RUN_PORTS_HINT,
-        "--service-ports": _RUN_PORTS_HINT,
-        "-P": _RUN_PORTS_HINT,
-        "-v": "a run has the volumes of its service; add others to the file",
-        "--volume": "a run has the volumes of its service; add others to the file",
-    },
-    "stop": {"-t": _GRACE_PERIOD_HINT},
+    "top": {"": "`dray exec SERVICE ps` lists a container's processes; see `dray top --help`"},
     "up": {
-        "--attach": _FOLLOW_LOGS_HINT,
-        "--no-recreate": "tasks that have not changed stay as they are",
+        "--menu": "`dray up` has no menu; `dray ui` is interactive",
         "--no-start": "`--scale SERVICE=0` keeps a service without containers",
-        "-t": _GRACE_PERIOD_HINT,
+        "--renew-anon-volumes": _RENEW_VOLUMES_HINT,
+        "-V": _RENEW_VOLUMES_HINT,
     },
+    "watch": {"--prune": "`dray system prune` removes unused images"},
 }
 
 
@@ -139,7 +154,7 @@ def hint_for_unknown_flags(verb: str, unknown: Sequence[str]) -> str:
         verb: The command; empty for flags that precede it.
         unknown: The unrecognized flags; the first that has a hint wins.
     """
-    known = _HINTS_BY_VERB_AND_FLAG.get(verb, {})
+    known = {**_HINTS_BY_FLAG, **_HINTS_BY_VERB_AND_FLAG.get(verb, {})}
     hints = (known.get(flag.partition("=")[0]) for flag in unknown)
     other = known.get("", f"see `{f'dray {verb}'.rstrip()} --help`")
     return next(filter(None, hints), other)

@@ -10,11 +10,14 @@ import argparse
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dray.cli.command_line.arguments import add_compose_load_flags
 from dray.cli.context import Context
 from dray.cli.exit_status import UsageError
+
+if TYPE_CHECKING:
+    from dray.compose.canonical.config import CanonicalProject
 
 
 class NoProjectError(UsageError):
@@ -56,9 +59,20 @@ def add_project_flags(
     add_compose_load_flags(
         parser,
         directory="directory of that file, as given to `up`",
-        profile="accepted without effect: services of all profiles are included",
+        profile="as given to `up`; services of other profiles are included too",
         env_file="variables for the project's name, as given to `up`",
     )
+
+
+def add_service_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the optional names of services, and the flags that select their project."""
+    parser.add_argument(
+        "services",
+        nargs="*",
+        metavar="[PROJECT/]SERVICE",
+        help="only these services (default: all)",
+    )
+    add_project_flags(parser)
 
 
 def parse_target(
@@ -86,6 +100,20 @@ def parse_target(
                 hint=f"write PROJECT/{rest}, or add -p PROJECT",
             ) from error
     return ServiceTarget(project, service, int(number))
+
+
+def add_index_flag(parser: argparse.ArgumentParser) -> None:
+    """Add `--index`, for `parse_replica`."""
+    parser.add_argument(
+        "--index", type=int, default=0, metavar="N", help="the replica to use, like SERVICE.N"
+    )
+
+
+def parse_replica(text: str, args: argparse.Namespace, context: Context) -> ServiceTarget:
+    """Parse `[PROJECT/]SERVICE[.SLOT]`, where `--index` may give the slot."""
+    if not 0 <= args.index < 2**31:
+        raise UsageError(f"--index takes the number of a replica, not {args.index}")
+    return parse_target(f"{text}.{args.index}" if args.index else text, args, context)
 
 
 def parse_services(
@@ -116,7 +144,7 @@ def resolve_project(args: argparse.Namespace, context: Context) -> str:
     """
     environment = dict(context.settings.environment)
     name: str = args.project_name or environment.get("COMPOSE_PROJECT_NAME", "")
-    return name or _project_name_from_file(args, environment)
+    return name or str(_read_compose_file(args, context).config["name"])
 
 
 def project_from_flags(args: argparse.Namespace, context: Context) -> str:
@@ -129,6 +157,21 @@ def project_from_flags(args: argparse.Namespace, context: Context) -> str:
     return resolve_project(args, context) if has_flags else ""
 
 
+def select_listed_project(args: argparse.Namespace, context: Context) -> str:
+    """Return the project that the flags or their variables select; empty: all projects."""
+    environment = dict(context.settings.environment)
+    is_named = any(
+        map(environment.get, ("COMPOSE_PROJECT_NAME", "COMPOSE_FILE", "COMPOSE_ENV_FILES"))
+    )
+    return (resolve_project if is_named else project_from_flags)(args, context)
+
+
+def note_difference_for_scripts(context: Context, text: str) -> None:
+    """Say how a table differs from Compose's, if a script beside a Compose file reads it."""
+    if context.is_table and not context.out.isatty() and any(Path().glob("*compose.y*ml")):
+        context.warn(f"note: unlike `docker compose`, {text}")
+
+
 def list_compose_file_services(context: Context) -> list[str]:
     """Return the services of the Compose file here or above.
 
@@ -136,17 +179,42 @@ def list_compose_file_services(context: Context) -> list[str]:
         UsageError: There is none, or it has errors.
     """
     args = argparse.Namespace(files=None, project_directory=None, env_files=None)
-    return sorted(_read_compose_config(args, dict(context.settings.environment))["services"])
+    return sorted(_load_canonical(args, dict(context.settings.environment)).config["services"])
 
 
-def _project_name_from_file(args: argparse.Namespace, environment: dict[str, str]) -> str:
-    return str(_read_compose_config(args, environment)["name"])
+def read_variables(args: argparse.Namespace, context: Context) -> Mapping[str, str]:
+    """Return the environment, with the project's env files if there is a Compose file."""
+    try:
+        return _read_compose_file(args, context).environment
+    except UsageError:
+        return dict(context.settings.environment)
 
 
-def _read_compose_config(
-    args: argparse.Namespace, environment: dict[str, str]
-) -> Mapping[str, Any]:
-    """Return the canonical config of the selected Compose file."""
+def get_declared_services(args: argparse.Namespace) -> Mapping[str, Any]:
+    """Return the services of all profiles if the Compose file named the project; else none."""
+    return args.canonical.config["services"] if "canonical" in args else {}
+
+
+def are_declared(services: Sequence[str], args: argparse.Namespace) -> bool:
+    """Return whether the Compose file named the project, and has these services."""
+    declared = get_declared_services(args)
+    return bool(declared) and declared.keys() >= set(services)
+
+
+def _read_compose_file(args: argparse.Namespace, context: Context) -> CanonicalProject:
+    """Load the selected Compose file, once per command."""
+    from dray.compose.variables import UNKNOWN_MESSAGE
+
+    if "canonical" not in args:
+        args.canonical = _load_canonical(args, dict(context.settings.environment))
+        for problem in args.canonical.warnings:
+            if problem.message == UNKNOWN_MESSAGE:  # it may have been meant to choose the project
+                context.warn(f"warning: {problem}")
+    canonical: CanonicalProject = args.canonical
+    return canonical
+
+
+def _load_canonical(args: argparse.Namespace, environment: dict[str, str]) -> CanonicalProject:
     from dray.access.secret_sources import SecretSources
     from dray.compose.canonical.config import read_project
     from dray.compose.types import SecretScope
@@ -180,4 +248,4 @@ def _read_compose_config(
             f"{request.files[0]} has errors, so its project name is unknown",
             hint="see `dray config`, or name the project with -p",
         )
-    return canonical.config
+    return canonical

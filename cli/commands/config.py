@@ -7,12 +7,14 @@ configs are never printed, and environment values only with --show-values.
 from __future__ import annotations
 
 import argparse
+import io
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from dray.cli.command_line.arguments import add_compose_flags, add_format_flag, select_files
+from dray.cli.compose.selection import drop_unused_resources, select_services, shape_for_output
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.settings import OutputFormat
@@ -31,7 +33,16 @@ EXAMPLES = {
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
+    parser.add_argument(
+        "names", nargs="*", metavar="SERVICE", help="only these services and their dependencies"
+    )
     add_compose_flags(parser)
+    parser.add_argument("-o", "--output", metavar="FILE", help="write to this file")
+    parser.add_argument(
+        "--all-resources",
+        action="store_true",
+        help="also networks, volumes, configs and secrets that no service uses",
+    )
     add_format_flag(parser, OutputFormat.YAML, OutputFormat.JSON)
     parser.add_argument("--no-interpolate", action="store_true", help="do not replace variables")
     parser.add_argument(
@@ -51,6 +62,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="get secrets as `dray up` does: run their commands, and use all SOPS key services",
     )
+    _add_output_modes(parser)
+
+
+def _add_output_modes(parser: argparse.ArgumentParser) -> None:
     output_modes = parser.add_mutually_exclusive_group()
     output_modes.add_argument(
         "-q",
@@ -63,6 +78,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     )
     output_modes.add_argument("--images", action="store_true", help="only images, one per line")
     output_modes.add_argument("--volumes", action="store_true", help="only volumes, one per line")
+    output_modes.add_argument("--networks", action="store_true", help="only networks, one per line")
+    output_modes.add_argument(
+        "--profiles", dest="lists_profiles", action="store_true", help="only profiles, one per line"
+    )
+    output_modes.add_argument(
+        "--environment", action="store_true", help="only the variables for interpolation"
+    )
     output_modes.add_argument(
         "--hash",
         metavar="SERVICES",
@@ -77,6 +99,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the project of the files or of the cluster, or print all errors of the files."""
+    if not args.output:
+        return _print_project(args, context)
+    if args.quiet or args.check:
+        raise UsageError("--output cannot be combined with --quiet or --check")
+    buffer = io.StringIO()  # the file may be an input, and an error must leave it intact
+    status = _print_project(args, replace(context, out=buffer))
+    if status is ExitCode.CONVERGED:
+        Path(args.output).write_text(buffer.getvalue(), "utf-8", "replace")
+    return status
+
+
+def _print_project(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.deployed is not None:
         return _print_deployed_project(args, context)
     if args.show_values:
@@ -95,10 +129,12 @@ def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitC
         raise UsageError(
             "--deployed cannot be combined with --quiet, --check, --hash or --no-interpolate"
         )
+    if args.names or args.lists_profiles or args.environment:
+        raise UsageError("--deployed cannot be combined with services, --profiles or --environment")
     project = args.deployed or resolve_project(args, context)
     spec, notes = context.call(lambda client: fetch_deployed_spec(client, project))
     config = export_project(spec)
-    if args.services or args.images or args.volumes:
+    if args.services or args.images or args.volumes or args.networks:
         _print_config(config, args, context)
     else:
         config = escape_dollars(config)
@@ -128,7 +164,9 @@ def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode
     else:
         sources, scope = SecretSources.for_inspection(environment), SecretScope.ENV_FILES
     request = build_load_request(select_files(args), environment, str(Path.cwd()), files, sources)
-    request = replace(request, interpolate=not args.no_interpolate, secret_scope=scope)
+    request = replace(
+        request, interpolate=not args.no_interpolate, secret_scope=scope, services=tuple(args.names)
+    )
     reading = read_project(request, files, sources)
     canonical = reading.canonical
     if canonical is None or (reading.problems and not request.interpolate):
@@ -141,8 +179,15 @@ def _print_compose_files(args: argparse.Namespace, context: Context) -> ExitCode
         )
         if status is not ExitCode.CONVERGED or args.check:
             return status
-    if not args.quiet and not args.check:
-        _print_config(canonical.config, args, context)
+    config = select_services(canonical.config, args.names) if args.names else canonical.config
+    if request.interpolate and args.hash is None:  # digests stay those of earlier releases
+        config = shape_for_output(config if args.all_resources else drop_unused_resources(config))
+    if args.lists_profiles:
+        _print_lines(context, sorted(canonical.profiles))
+    elif args.environment:
+        _print_lines(context, sorted(map("=".join, canonical.environment.items())))
+    elif not args.quiet and not args.check:
+        _print_config(config, args, context)
     return ExitCode.CONVERGED
 
 
@@ -211,8 +256,8 @@ def _print_config(config: Mapping[str, Any], args: argparse.Namespace, context: 
         _print_lines(
             context, [service.get("image") or f"{name}-{key}" for key, service in services]
         )
-    elif args.volumes:
-        _print_lines(context, sorted(config.get("volumes") or ()))
+    elif args.volumes or args.networks:
+        _print_lines(context, sorted(config.get("volumes" if args.volumes else "networks") or ()))
     elif args.hash is not None:
         _print_lines(context, _service_hash_lines(config, args.hash))
     else:

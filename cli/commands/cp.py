@@ -1,12 +1,22 @@
-"""Copy files between a running container and the local file system."""
+"""Copy files between a container and the local file system.
+
+A copy to a service goes to all of its replicas, and a copy from it comes from the first.
+The local path - is a tar archive on standard input or output.
+"""
 
 from __future__ import annotations
 
 import argparse
+import sys
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import add_project_flags, parse_target
+from dray.cli.command_line.targets import (
+    add_index_flag,
+    add_project_flags,
+    parse_replica,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 
@@ -21,6 +31,7 @@ EXAMPLES = {"dray cp shop/web.1:/etc/nginx/nginx.conf .": "copy a file out of re
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     add_project_flags(parser)
+    add_index_flag(parser)
     parser.add_argument("-a", "--archive", action="store_true", help="keep owner and group")
     parser.add_argument("-L", "--follow-link", action="store_true", help="follow symbolic links")
     parser.add_argument("source", metavar="SOURCE", help="PATH, or [PROJECT/]SERVICE[.SLOT]:PATH")
@@ -47,13 +58,17 @@ def parse_source_and_target(
         UsageError: Both are local, or neither is; `example` is the hint.
     """
     source, target = _parse_remote_path(args.source), _parse_remote_path(args.target)
+    if source is None and target is None:  # a relative path begins at the container's root
+        source, target = (
+            _parse_remote_path(text.replace(":", ":/", 1)) for text in (args.source, args.target)
+        )
     if (source is None) == (target is None):
         raise UsageError(
             "exactly one of SOURCE and TARGET must have the form SERVICE:PATH",
             hint=example,
         )
-    if "-" in (args.source, args.target):
-        raise UsageError("'-' cannot be copied", hint="name a file; ./- is a file called -")
+    if args.target == "-" and sys.stdout.isatty():
+        raise UsageError("an archive is not written to a terminal", hint="pipe it to `tar x`")
     return source, target
 
 
@@ -71,14 +86,25 @@ async def _copy_files(
     target: tuple[str, str] | None,
 ) -> ExitCode:
     from dray.cli.connection import open_client
-    from dray.views import CopyOptions, TaskTarget
+    from dray.cli.wait.started import wait_for_containers
+    from dray.views import CopyOptions
 
     name, path = source or target or ("", "")
-    service = parse_target(name, args, context)
-    task = TaskTarget(project=service.project, service=service.service, slot=service.slot)
-    options = CopyOptions(task, path, args.archive, follow_links=args.follow_link)
+    service, is_out = parse_replica(name, args, context), source is not None
     async with open_client(context) as client:
-        await copy_and_report(client, context, args, options, is_out=source is not None)
+        tasks = await wait_for_containers(client, context, service, is_all=not is_out)
+        if args.source == "-" and len(tasks) > 1:
+            raise UsageError(
+                f"standard input can be copied to one replica, and {name} has {len(tasks)}",
+                hint="choose one with --index",
+            )
+        if args.archive:
+            context.warn("note: -a keeps the owners of the source, unlike in `docker compose`")
+        if not is_out and any(task.task_id is None for task in tasks):
+            context.warn("note: where a replica is not running, only files in volumes are kept")
+        for task in tasks:
+            options = CopyOptions(task, path, args.archive, follow_links=args.follow_link)
+            await copy_and_report(client, context, args, options, is_out=is_out)
     return ExitCode.CONVERGED
 
 
@@ -93,9 +119,23 @@ async def copy_and_report(
     """Copy between a local path and the target in `options`, and print the size."""
     from dray.cli.archives import copy_from_container, copy_to_container
 
-    if is_out:
+    if args.target == "-":
+        async for chunk in client.copy_from_task(options):
+            sys.stdout.buffer.write(chunk)
+    elif args.source == "-":
+        await client.copy_to_task(options, _read_stdin())
+    elif is_out:
         size, destination = await copy_from_container(client, options, Path(args.target))
         print(f"{size} bytes copied from {args.source} to {destination}", file=context.out)
     else:
         size = await copy_to_container(client, args.source, options)
         print(f"{size} bytes copied to {args.target}", file=context.out)
+
+
+async def _read_stdin() -> AsyncIterator[bytes]:
+    import asyncio
+
+    from dray.cli.archives import CHUNK_BYTES
+
+    while chunk := await asyncio.to_thread(sys.stdin.buffer.read, CHUNK_BYTES):
+        yield chunk

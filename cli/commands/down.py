@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_wait_flags
+from dray.cli.command_line.arguments import add_stop_flags, read_stop_grace_s
 from dray.cli.command_line.targets import add_project_flags, parse_services
+from dray.cli.compose.local_project import (
+    list_unselected,
+    load_local_project,
+    warn_about_unselected,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.lifecycle import fetch_services, select_services
 from dray.errors import NotFound, Unimplemented
 
 if TYPE_CHECKING:
     from dray.client import Client, Write
+    from dray.compose import Loaded
+    from dray.model import ServiceSpec
 
 
 EXAMPLES = {
@@ -42,9 +50,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--remove-orphans",
         action="store_true",
-        help="no effect: down always removes services that the file does not have",
+        help="with -v, also remove the volumes that no service of the file uses",
     )
-    add_wait_flags(parser)
+    add_stop_flags(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -52,48 +60,162 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     project, services = parse_services(args.services, args, context)
-    return asyncio.run(_remove_project_or_services(args, context, project, services))
+    local = load_local_project(args, context, project)
+    if local is None and args.volumes and not services and (args.files or not args.project_name):
+        context.warn("warning: no Compose file was loaded, so -v removes all the project's volumes")
+    return asyncio.run(_remove_project_or_services(args, context, project, services, local))
 
 
 async def _remove_project_or_services(
-    args: argparse.Namespace, context: Context, project: str, services: list[str]
+    args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
+) -> ExitCode:
+    from dray.cli.connection import open_client
+    from dray.cli.storage.cleanup import note_kept_anonymous_volumes
+    from dray.cli.wait.hooks import HookWatch
+    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+    from dray.client import Write
+
+    write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
+    async with open_client(context) as client:
+        kept: set[str] = set()
+        if local is not None:
+            deployed = select_services(project, await fetch_services(client, project), names, local)
+            if not deployed and (names or not await _is_deployed(client, project)):
+                if names or not args.volumes:
+                    context.warn("nothing to remove")
+                    return ExitCode.CONVERGED
+                write = Write(if_revision=await _store_selected_volumes(client, local))
+            names = [name for name in names if name in deployed]
+            if not names:
+                specs = [service.record.spec for service in deployed.values()]
+                kept = await _check_unselected(client, args, context, local, specs)
+        tasks = [] if args.detach else await list_tasks_to_stop(client, project, names or None)
+        hooks = await HookWatch.begin(client, project)
+        if names:
+            status = await _remove_services_and_wait(client, args, context, project, names, write)
+        else:
+            status = await _remove_project_and_wait(client, args, context, project, write, kept)
+        status = status or await check_tasks_stopped(client, context, tasks)
+        if not (status or args.volumes):
+            await note_kept_anonymous_volumes(client, context.warn, tasks)
+        hook_status = await hooks.report(context, names or None)
+        return status or hook_status
+
+
+async def _store_selected_volumes(client: Client, local: Loaded) -> int:
+    """Store a removed project with only its volumes, so that the leader's rules remove them.
+
+    Returns:
+        The project's revision.
+    """
+    from dray.client import Write
+    from dray.model import ProjectSpec
+
+    project = local.project
+    mounted = _list_volume_keys(project.services)
+    volumes = tuple(v for v in project.volumes if v.key in mounted and not v.external)
+    spec = ProjectSpec(project.name, volumes=volumes)
+    return (await client.apply_project(spec, Write(if_revision=0))).revision
+
+
+async def _is_deployed(client: Client, project: str) -> bool:
+    try:
+        await client.get_project(project, with_environment=False)
+    except NotFound:
+        return False
+    return True
+
+
+async def _check_unselected(
+    client: Client,
+    args: argparse.Namespace,
+    context: Context,
+    local: Loaded,
+    deployed: list[ServiceSpec],
+) -> set[str]:
+    """Name what `docker compose` would keep, and return the keys of such volumes."""
+    from dray.compose.variables import is_enabled
+
+    unselected = list_unselected(local, deployed)
+    flags = []
+    if local.declared_services - {service.name for service in local.project.services}:
+        flags.append("--profile '*'")
+    if args.remove_orphans or is_enabled(local.compose_variables, "COMPOSE_REMOVE_ORPHANS"):
+        unselected = [spec for spec in unselected if spec.name in local.declared_services]
+    else:
+        flags.append("--remove-orphans")
+    warn_about_unselected(context, "down", unselected)
+    kept = await _find_unselected_volumes(client, local) if args.volumes and flags else set()
+    if kept:
+        context.warn(
+            f"note: without {' '.join(flags)}, -v keeps the volumes that no active service uses: "
+            f"{', '.join(sorted(kept))}; `dray volume rm` removes them"
+        )
+    return kept
+
+
+async def _find_unselected_volumes(client: Client, local: Loaded) -> set[str]:
+    """Return the keys of the project's volumes that may exist, and no selected service mounts."""
+    from dray.cli.storage.cleanup import try_fetch_inventory
+
+    spec = (await client.get_project(local.project.name, with_environment=False)).spec
+    assert spec is not None
+    keys = {volume.key for volume in spec.volumes if not volume.external}
+    keys -= _list_volume_keys(local.project.services)
+    if keys and not (inventory := await try_fetch_inventory(client)).skipped_node_messages:
+        stored = (volume for node in inventory.storage_by_node.values() for volume in node.volumes)
+        keys &= {volume.key for volume in stored if volume.project == spec.name}
+    return keys
+
+
+def _list_volume_keys(services: Iterable[ServiceSpec]) -> set[str]:
+    from dray.model import MountKind
+
+    mounts = (mount for spec in services for mount in spec.task.container.mounts)
+    return {mount.source for mount in mounts if mount.kind is MountKind.VOLUME and mount.source}
+
+
+async def _remove_project_and_wait(
+    client: Client,
+    args: argparse.Namespace,
+    context: Context,
+    project: str,
+    write: Write,
+    kept: set[str],
 ) -> ExitCode:
     import asyncio
 
-    from dray.cli.connection import open_client, print_warnings
+    from dray.cli.connection import print_warnings
     from dray.cli.console.status_line import StatusLine
     from dray.cli.storage.cleanup import summarize_volume_removal, try_fetch_inventory
     from dray.cli.views.text import pluralize
-    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.deploy.removed import wait_until_project_gone
 
-    async with open_client(context) as client:
-        if services:
-            return await _remove_services_and_wait(client, args, context, project, services)
-        before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
-        tasks = [] if args.detach else await list_tasks_to_stop(client, project)
-        reply = await client.remove_project(project, remove_volumes=args.volumes)
-        print_warnings(context, reply.header)
-        if args.detach:
-            print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)
-            return ExitCode.CONVERGED
-        try:
-            async with asyncio.timeout(args.timeout):
-                with StatusLine(context.err) as line:
-                    await wait_until_project_gone(client, project, line.show)
-        except TimeoutError:
-            context.warn(f"project {project} is still being removed after {args.timeout:g} s")
-            return ExitCode.TIMED_OUT
-        volumes = ""
-        if before is not None:
-            after = await try_fetch_inventory(client)
-            count, notes = summarize_volume_removal(project, reply.volumes, before, after)
-            volumes = f", {pluralize(count, 'volume')}" if count else ""
-            for note in notes:
-                context.warn(note)
-        summary = f"{pluralize(reply.tasks, 'task')}{volumes}"
-        print(f"project {project}: removed, {summary}", file=context.out)
-        return await check_tasks_stopped(client, context, tasks)
+    before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
+    reply = await client.remove_project(
+        project, write, remove_volumes=args.volumes, keep_volumes=sorted(kept)
+    )
+    print_warnings(context, reply.header)
+    if args.detach:
+        print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)
+        return ExitCode.CONVERGED
+    try:
+        async with asyncio.timeout(args.timeout):
+            with StatusLine(context.err) as line:
+                await wait_until_project_gone(client, project, line.show)
+    except TimeoutError:
+        context.warn(f"project {project} is still being removed after {args.timeout:g} s")
+        return ExitCode.TIMED_OUT
+    volumes = ""
+    if before is not None:
+        after = await try_fetch_inventory(client)
+        count, notes = summarize_volume_removal(project, reply.volumes, before, after)
+        volumes = f", {pluralize(count, 'volume')}" if count else ""
+        for note in notes:
+            context.warn(note)
+    summary = f"{pluralize(reply.tasks, 'task')}{volumes}"
+    print(f"project {project}: removed, {summary}", file=context.out)
+    return ExitCode.CONVERGED
 
 
 async def remove_services(
@@ -124,13 +246,17 @@ async def remove_services(
 
 
 async def _remove_services_and_wait(
-    client: Client, args: argparse.Namespace, context: Context, project: str, services: list[str]
+    client: Client,
+    args: argparse.Namespace,
+    context: Context,
+    project: str,
+    services: list[str],
+    write: Write,
 ) -> ExitCode:
     """Remove some services of a project, and wait until their tasks have ended."""
     import asyncio
 
     from dray.cli.console.status_line import StatusLine
-    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.deploy.removed import wait_until_tasks_gone
 
     if args.volumes:
@@ -141,8 +267,7 @@ async def _remove_services_and_wait(
                 "come back"
             ),
         )
-    tasks = [] if args.detach else await list_tasks_to_stop(client, project, services)
-    await remove_services(client, project, services)
+    await remove_services(client, project, services, write)
     names = ", ".join(f"{project}/{name}" for name in services)
     if args.detach:
         print(f"{names}: stopping", file=context.out)
@@ -155,4 +280,4 @@ async def _remove_services_and_wait(
         context.warn(f"{names}: still being removed after {args.timeout:g} s")
         return ExitCode.TIMED_OUT
     print(f"{names}: removed", file=context.out)
-    return await check_tasks_stopped(client, context, tasks)
+    return ExitCode.CONVERGED

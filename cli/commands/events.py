@@ -8,7 +8,12 @@ import time
 from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import add_format_flag, parse_past_time
-from dray.cli.command_line.targets import add_project_flags, parse_target, project_from_flags
+from dray.cli.command_line.targets import (
+    add_project_flags,
+    note_difference_for_scripts,
+    parse_target,
+    select_listed_project,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.utils.terminal_text import escape_line
@@ -72,7 +77,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         name = parse_target(args.service, args, context, has_slot=False)
         project, args.service = name.project, name.service
     else:
-        project = project_from_flags(args, context)
+        project = select_listed_project(args, context)
     reply = context.call(
         lambda client: client.list_events(
             project=project,
@@ -85,6 +90,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     )
     context.print_result(EventsView(tuple(reversed(reply.events)), context.unix_s()))
     if not is_followed:
+        note_difference_for_scripts(context, "this lists past events; --follow waits for new ones")
         return ExitCode.CONVERGED
     last = max((event.sequence for event in reply.events), default=0)
     return asyncio.run(follow(args, context, project, last))

@@ -5,6 +5,9 @@ from __future__ import annotations
 import argparse
 
 from dray.cli.command_line.arguments import add_format_flag
+from dray.cli.command_line.targets import (
+    note_difference_for_scripts,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -22,6 +25,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import ImagesView
 
+    note_difference_for_scripts(
+        context, "this lists the images of nodes; see `dray config --images`"
+    )
     inventory = context.call(lambda client: fetch_inventory(client, args.nodes))
     context.print_result(ImagesView(inventory.storage_by_node, context.unix_s()))
     for line in inventory.skipped_node_messages:

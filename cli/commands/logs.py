@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import argparse
-from collections import deque
-from collections.abc import AsyncIterator
+import contextlib
+from collections import Counter, deque
+from collections.abc import AsyncIterator, Collection
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
 from dray.cli.command_line.arguments import parse_past_time
-from dray.cli.command_line.targets import add_project_flags, parse_target, resolve_project
+from dray.cli.command_line.targets import (
+    add_index_flag,
+    add_project_flags,
+    are_declared,
+    get_declared_services,
+    parse_replica,
+    read_variables,
+    resolve_project,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.lifecycle import fetch_services, list_pre_start_steps
+from dray.errors import DrayError, NotFound
 from dray.utils.terminal_text import get_raw_stream
 
 if TYPE_CHECKING:
@@ -36,19 +47,23 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "services",
         nargs="*",
         metavar="[PROJECT/]SERVICE[.SLOT]",
-        help="only these services (default: all); with --access also host names",
+        help="only these services (default: all of the file, except those with `attach: false` or "
+        "an inactive profile); with --access also host names",
     )
     add_project_flags(parser, has_short_file=False)
     parser.add_argument(
-        "-f", "--follow", action="store_true", help="follow: keep printing new lines"
+        "-f",
+        "--follow",
+        action="store_true",
+        help="follow: print new lines until the containers have exited",
     )
     parser.add_argument(
         "-n",
         "--tail",
         metavar="N",
         help=(
-            'number of lines from the end of each replica\'s log, or "all" (default: 100; all '
-            "with --since, --until or --grep)"
+            'number of lines from the end of each replica\'s log, or "all" (default: all; 100 '
+            "on a terminal or with --access, unless --since, --until or --grep is given)"
         ),
     )
     parser.add_argument(
@@ -63,6 +78,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="until this time, written as for --since",
     )
+    add_index_flag(parser)
     _add_filters(parser)
     parser.add_argument(
         "-t", "--timestamps", action="store_true", help="show the time of each line"
@@ -104,20 +120,104 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the lines until they end, or until Ctrl-C."""
     import asyncio
 
-    return asyncio.run((_print_access_log if args.access else _print_logs)(args, context))
+    if args.access:
+        return asyncio.run(_print_access_log(args, context))
+    query = _build_log_query(args, context)
+    try:
+        if (names := _select_default_services(args, context, query.project)) is not None:
+            if not names:
+                return ExitCode.CONVERGED
+            query = replace(query, services=names)
+        return asyncio.run(_print_logs(args, context, query))
+    except NotFound:
+        if len(query.services) > 1 or query.has_filter or not are_declared(query.services, args):
+            raise
+        return ExitCode.CONVERGED  # not deployed yet
 
 
-async def _print_logs(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _print_logs(args: argparse.Namespace, context: Context, query: LogQuery) -> ExitCode:
     from dray.cli.views.log_lines import LogLineFormatter
 
-    is_color = context.settings.is_color and context.out.isatty()
+    is_color = context.is_color and (context.out.isatty() or context.settings.ansi == "always")
     printer = LogLineFormatter(
         has_prefix=not args.no_log_prefix, has_time=args.timestamps, is_color=is_color
     )
-    async for lines in _stream_log_lines(_build_log_query(args, context), context):
+    has_defaults = not (args.tail or args.since is not None or query.follow or query.has_filter)
+    line_counts: Counter[tuple[object, str]] = Counter()  # by slot and task
+    declared = get_declared_services(args)
+    batches = _stream_log_lines(query, context, outlasts_stop=not declared)
+    if not query.previous:
+        batches = _drop_one_offs(batches, context, query, declared)
+    async for lines in batches:
         get_raw_stream(context.out).writelines(printer.format_line(line) for line in lines)
         context.out.flush()
+        if has_defaults:
+            line_counts.update((line.slot, line.task_id) for line in lines)
+    if query.tail and max(line_counts.values(), default=0) >= query.tail:
+        context.warn(f"note: these are the last {query.tail} lines; `--tail all` shows all")
+    if len({slot for slot, _ in line_counts}) < len(line_counts):
+        context.warn("note: this includes replaced containers; see --since and --revision")
     return ExitCode.CONVERGED
+
+
+async def _drop_one_offs(
+    batches: AsyncIterator[tuple[LogLine, ...]],
+    context: Context,
+    query: LogQuery,
+    declared: Collection[str],
+) -> AsyncIterator[tuple[LogLine, ...]]:
+    """Yield the lines, except those of one-off runs that the query does not name."""
+    from dray.cli.connection import open_client
+    from dray.cli.one_offs import is_one_off
+    from dray.names import job_of_run
+
+    deployed, is_announced = None, False
+    async for lines in batches:
+        names = {line.slot.service for line in lines if line.slot}.difference(query.services)
+        runs = set(filter(job_of_run, names))
+        if runs and deployed is None:
+            with contextlib.suppress(DrayError):  # then no line is left out
+                async with open_client(context) as client:
+                    deployed = await fetch_services(client, query.project)
+        hidden = {
+            run for run in runs if deployed is not None and is_one_off(run, deployed, declared)
+        }
+        if hidden and not is_announced:
+            is_announced = True
+            command = f"dray logs {query.project}/{max(hidden)}"
+            context.warn(f"note: one-off runs are left out; `{command}` shows one")
+        yield tuple(line for line in lines if not line.slot or line.slot.service not in hidden)
+
+
+def _select_default_services(
+    args: argparse.Namespace, context: Context, project: str
+) -> tuple[str, ...] | None:
+    """Return the deployed services that the Compose file selects; None: it leaves none out."""
+    if args.services:
+        return None
+    hidden, declared = _list_hidden_services(args, context), get_declared_services(args)
+    if not declared:
+        return None
+    deployed = context.call(lambda client: client.list_services(project)).services
+    specs = [service.record.spec for service in deployed]
+    names = {spec.name for spec in specs if spec.dray.run is None}
+    if orphans := names - declared.keys() - list_pre_start_steps(specs):
+        context.warn(f"note: services that the file lacks are left out; `-p {project}` shows all")
+    return tuple(sorted(names - hidden - orphans)) if orphans or names & hidden else None
+
+
+def _list_hidden_services(args: argparse.Namespace, context: Context) -> set[str]:
+    """Return the file's services that have `attach: false`, or no active profile."""
+    if not (args.profiles or get_declared_services(args)):
+        return set()
+    default = read_variables(args, context).get("COMPOSE_PROFILES", "")
+    active = {profile.strip() for profile in args.profiles or default.split(",")}
+    return {
+        name
+        for name, service in get_declared_services(args).items()
+        if service.get("attach") is False
+        or (service.get("profiles") and active.isdisjoint(("*", *service["profiles"])))
+    }
 
 
 async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -162,14 +262,14 @@ async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitC
 
 
 async def _stream_log_lines(
-    query: LogQuery, context: Context
+    query: LogQuery, context: Context, *, outlasts_stop: bool = True
 ) -> AsyncIterator[tuple[LogLine, ...]]:
     """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
 
     from dray.cli.connection import open_client
     from dray.cli.context import reload_context
-    from dray.cli.log_stream import stream_logs_with_resume
+    from dray.cli.log_stream import follow_until_exit, stream_logs_with_resume
 
     now = context
     next_host: HostPort | None = None
@@ -180,7 +280,12 @@ async def _stream_log_lines(
             now = await asyncio.to_thread(reload_context, now, next_host)
         async with open_client(now) as client:
             try:
-                async for reply in client.stream_logs(query):
+                replies = (
+                    follow_until_exit(client, query, outlasts_stop=outlasts_stop)
+                    if query.follow
+                    else client.stream_logs(query)
+                )
+                async for reply in replies:
                     yield reply
             finally:
                 next_host = client.channels.host
@@ -194,7 +299,9 @@ async def _stream_log_lines(
 def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
     from dray.views import LogQuery
 
-    names = [parse_target(text, args, context) for text in args.services]
+    if args.index and len(args.services) != 1:
+        raise UsageError("--index needs exactly one service")
+    names = [parse_replica(text, args, context) for text in args.services]
     projects = {name.project for name in names} or {resolve_project(args, context)}
     slots = tuple(sorted({name.slot for name in names if name.slot}))
     if len(projects) > 1 or (slots and len({name.service for name in names}) > 1):
@@ -207,7 +314,8 @@ def _build_log_query(args: argparse.Namespace, context: Context) -> LogQuery:
     if args.revision is not None and not 1 <= args.revision < 2**63:
         raise UsageError(f"--revision takes a number from `dray history`, not {args.revision}")
     is_search = args.since is not None or args.until is not None or bool(args.grep)
-    tail = args.tail or ("all" if is_search else TAIL_LINES_DEFAULT)
+    is_piped = not args.access and not context.out.isatty()
+    tail = args.tail or ("all" if is_search or is_piped else TAIL_LINES_DEFAULT)
     if tail != "all" and not (tail.isdecimal() and int(tail) <= TAIL_LINES_MAX):
         raise UsageError(f"--tail takes 0 to {TAIL_LINES_MAX} or all, not {tail!r}")
     return LogQuery(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import re
 
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.context import Context
@@ -13,13 +14,45 @@ EXAMPLES = {"dray ls --format json": "list projects for a script"}
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the verb's arguments."""
+    parser.add_argument(
+        "-q", "--quiet", action="store_true", help="print only the names of the projects that run"
+    )
+    parser.add_argument(
+        "-a", "--all", action="store_true", help="with -q: also stopped ones, as in the table"
+    )
+    parser.add_argument(
+        "--filter",
+        action="append",
+        type=_parse_filter,
+        metavar="name=PATTERN",
+        help="only projects whose name matches this regular expression",
+    )
     add_format_flag(parser)
 
 
-def run(_args: argparse.Namespace, context: Context) -> ExitCode:
+def _parse_filter(text: str) -> re.Pattern[str]:
+    if not text.startswith("name="):
+        raise argparse.ArgumentTypeError("write name=PATTERN")
+    try:
+        return re.compile(text.removeprefix("name="))
+    except (re.error, OverflowError, RecursionError) as error:
+        raise argparse.ArgumentTypeError(f"invalid pattern: {error}") from error
+
+
+def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show every project with its slots by state."""
     from dray.cli.views.lists import ProjectsView
 
     reply = context.call(lambda client: client.list_projects())
-    context.print_result(ProjectsView(reply.projects, context.unix_s()))
+    projects = [
+        project
+        for project in reply.projects
+        if not args.filter or any(pattern.search(project.name) for pattern in args.filter)
+    ]
+    if args.quiet:
+        for project in projects:
+            if args.all or {slots.state.name for slots in project.slots} - {"COMPLETED", "FAILED"}:
+                print(project.name, file=context.out)
+    else:
+        context.print_result(ProjectsView(projects, context.unix_s()))
     return ExitCode.CONVERGED

@@ -3,17 +3,26 @@
 from __future__ import annotations
 
 import argparse
-from typing import TYPE_CHECKING
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project_flags, parse_target
+from dray.cli.command_line.targets import (
+    ServiceTarget,
+    add_project_flags,
+    parse_target,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.errors import FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
+    from dray.client import Client
     from dray.model import PublishedPort
 
 
 EXAMPLES = {"dray port shop/web 80": "show where container port 80 is published"}
+
+START_TIMEOUT_S: Final = 15.0  # after a deployment; the ports are known even without a container
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -26,6 +35,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="port of the container (default: all that are published)",
     )
     parser.add_argument("--protocol", choices=["tcp", "udp", "sctp"], help="protocol of the port")
+    parser.add_argument(
+        "--index",
+        type=int,
+        default=0,
+        metavar="N",
+        help="a replica, which must exist; all share the service's ports",
+    )
     add_project_flags(parser)
 
 
@@ -35,9 +51,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     if args.port and not (number.isdecimal() and bool(slash) is bool(protocol)):
         raise UsageError(f"{args.port!r} is not a port", hint="write 80 or 53/udp")
     protocol = protocol or args.protocol or ("tcp" if args.port else "")
-    name = parse_target(args.service, args, context, has_slot=False)
-    reply = context.call(lambda client: client.get_service(name.project, name.service))
-    ports = reply.service.record.spec.ports if reply.service else ()
+    name = replace(parse_target(args.service, args, context, has_slot=False), slot=args.index)
+    ports = context.call(lambda client: _fetch_ports(client, context, name))
     matching = [
         port
         for port in ports
@@ -52,6 +67,29 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     text = f"port {number}/{protocol} of {name.service} is not published"
     context.warn(text if number else f"{name.service} publishes no ports")
     return ExitCode.REFUSED
+
+
+async def _fetch_ports(
+    client: Client, context: Context, name: ServiceTarget
+) -> tuple[PublishedPort, ...]:
+    """Return a service's ports; just after a deployment, once its container has started."""
+    from dray.cli.log_stream import has_exited
+    from dray.cli.wait.started import POLL_INTERVAL_S, fetch_replicas, is_start_due
+    from dray.clock import SystemClock
+    from dray.utils.polling import poll
+
+    async for _ in poll(SystemClock(), POLL_INTERVAL_S, START_TIMEOUT_S):
+        service, tasks = await fetch_replicas(client, name)
+        is_recent = abs(context.unix_s() - service.record.created_unix_s) < START_TIMEOUT_S
+        if not is_recent or not is_start_due(service, tasks[:1]):
+            break
+    if name.slot and not tasks:
+        raise NotFound(f"{name.service} has no replica {name.slot}", hint="see `dray ps`")
+    if has_exited(service):
+        raise FailedPrecondition(f"{name.service} is not running", hint="see `dray ps -a`")
+    if all(task.state.name in ("COMPLETED", "FAILED") for task in tasks):
+        context.warn(f"warning: {name.service} is not running")
+    return service.record.spec.ports
 
 
 def _format_address(port: PublishedPort) -> str:

@@ -3,17 +3,28 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
 
 from dray.cli.command_line.arguments import add_format_flag
 from dray.cli.command_line.targets import (
     NoProjectError,
     add_project_flags,
+    are_declared,
+    note_difference_for_scripts,
     parse_services,
-    project_from_flags,
     resolve_project,
+    select_listed_project,
 )
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.lifecycle import fetch_services, list_pre_start_steps, list_stopped_replicas
+from dray.errors import NotFound
+
+if TYPE_CHECKING:
+    from dray.views import Task
+
+DOCKER_STATES: Final = ("created", "running", "restarting", "exited", "paused", "removing", "dead")
 
 EXAMPLES = {
     "dray ps -p shop": "list the tasks of shop",
@@ -40,7 +51,28 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--quiet",
         action="store_true",
         help="print only container ids, as Docker on their node knows them (with -a: also of "
-        "exited ones); see -n",
+        "exited ones and of `dray run`); see -n",
+    )
+    parser.add_argument(
+        "--services",
+        dest="lists_services",
+        action="store_true",
+        help="print only the names of the services that run (with -a: of all)",
+    )
+    parser.add_argument(
+        "--status",
+        action="append",
+        choices=DOCKER_STATES,
+        metavar="STATE",
+        help="only containers in this state of Docker's: created, running, restarting or exited",
+    )
+    parser.add_argument(
+        "--filter",
+        dest="status",
+        action="append",
+        type=_parse_filter,
+        metavar="status=STATE",
+        help="like --status",
     )
     add_format_flag(parser)
     parser.epilog = (
@@ -51,6 +83,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "container exited early 3 times in a row and is restarted (in JSON: is_crash_looping); "
         "replaced = an earlier task of the slot, with -a."
     )
+
+
+def _parse_filter(text: str) -> str:
+    key, _, state = text.partition("=")
+    if key != "status" or state not in DOCKER_STATES:
+        raise argparse.ArgumentTypeError(f"write status= and one of {', '.join(DOCKER_STATES)}")
+    return state
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -66,21 +105,72 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             raise UsageError(error.message, hint=hint) from error
     else:
         # The ids are piped to commands that stop containers, so list one project, as Compose does.
-        project = (resolve_project if args.quiet else project_from_flags)(args, context)
-    reply = context.call(
-        lambda client: client.list_tasks(
-            project,
-            services,
-            node=args.node,
-            with_ended=args.all,
-            with_history=args.all and not args.quiet,
+        is_one_project = args.quiet or args.lists_services or args.status
+        project = (resolve_project if is_one_project else select_listed_project)(args, context)
+    tasks = _fetch_tasks(args, context, project, services)
+    if args.quiet:
+        if not args.all:
+            tasks = _drop_one_offs(context, project, services, tasks)
+        ids = container_ids(tasks, with_ended=args.all or bool(args.status))
+        context.out.writelines(f"{container_id}\n" for container_id in ids)
+    elif args.lists_services:
+        names = _list_service_names(args, context, project, tasks)
+        context.out.writelines(f"{name}\n" for name in names if not services or name in services)
+    else:
+        context.print_result(TasksView(tasks, context.unix_s()))
+        if len({task.slot.project for task in tasks}) > 1:
+            note_difference_for_scripts(context, "this lists all projects; -p chooses one")
+    return ExitCode.CONVERGED
+
+
+def _fetch_tasks(
+    args: argparse.Namespace, context: Context, project: str, services: Sequence[str]
+) -> list[Task]:
+    from dray.cli.views.tasks import to_docker_state
+
+    try:
+        reply = context.call(
+            lambda client: client.list_tasks(
+                project,
+                services,
+                node=args.node,
+                with_ended=args.all,
+                with_history=args.all and not (args.quiet or args.lists_services or args.status),
+            )
         )
-    )
+    except NotFound:
+        if args.node or not are_declared(services, args):
+            raise
+        # Some are not deployed yet.
+        tasks = _fetch_tasks(args, context, project, ()) if services else []
+        return [task for task in tasks if task.slot.service in services]
     if reply.header.is_observed is False:
         context.warn("there is no leader, so the state of tasks is unknown")
-    if args.quiet:
-        ids = container_ids(reply.tasks, with_ended=args.all)
-        context.out.writelines(f"{container_id}\n" for container_id in ids)
-        return ExitCode.CONVERGED
-    context.print_result(TasksView(reply.tasks, context.unix_s()))
-    return ExitCode.CONVERGED
+    return [task for task in reply.tasks if not args.status or to_docker_state(task) in args.status]
+
+
+def _drop_one_offs(
+    context: Context, project: str, named: Sequence[str], tasks: list[Task]
+) -> list[Task]:
+    from dray.cli.one_offs import is_one_off
+    from dray.names import job_of_run
+
+    runs = {task.slot.service for task in tasks if job_of_run(task.slot.service)} - set(named)
+    deployed = context.call(lambda client: fetch_services(client, project)) if runs else {}
+    hidden = {name for name in runs if is_one_off(name, deployed, ())}
+    return [task for task in tasks if task.slot.service not in hidden]
+
+
+def _list_service_names(
+    args: argparse.Namespace, context: Context, project: str, tasks: Sequence[Task]
+) -> list[str]:
+    from dray.cli.views.tasks import to_docker_state
+    from dray.names import job_of_run
+
+    states = args.status or (DOCKER_STATES if args.all else ("running", "restarting"))
+    names = {task.slot.service for task in tasks if to_docker_state(task) in states}
+    services = context.call(lambda client: fetch_services(client, project)).values()
+    if "exited" in states and not args.node:  # a stopped service has no tasks
+        names.update(list_stopped_replicas(services))
+    names -= list_pre_start_steps(service.record.spec for service in services)
+    return sorted(name for name in names if not job_of_run(name))

@@ -3,25 +3,39 @@
 from __future__ import annotations
 
 import argparse
+from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
-from dray.cli.command_line.targets import add_project_flags, parse_services
+from dray.cli.command_line.arguments import add_format_flag, add_stop_flags, read_stop_grace_s
+from dray.cli.command_line.targets import add_service_arguments, parse_services
+from dray.cli.compose.local_project import (
+    list_unselected,
+    load_local_project,
+    warn_about_unselected,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.cli.lifecycle import (
+    fetch_services,
+    list_stopped_replicas,
+    note_discarded_files,
+    select_services,
+)
+
+if TYPE_CHECKING:
+    from dray.compose import Loaded
 
 EXAMPLES = {"dray restart shop/web": "replace the containers of web in a rolling update"}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
+    add_service_arguments(parser)
     parser.add_argument(
-        "services",
-        nargs="*",
-        metavar="[PROJECT/]SERVICE",
-        help="only these services (default: all)",
+        "--no-deps",
+        action="store_true",
+        help="leave out the services that depend on them with `restart: true`",
     )
-    add_project_flags(parser)
-    add_wait_flags(parser)
+    add_stop_flags(parser)
     add_format_flag(parser)
 
 
@@ -29,16 +43,45 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Restart the services, and wait until they run again."""
     import asyncio
 
-    return asyncio.run(_restart_services(args, context))
+    project, names = parse_services(args.services, args, context)
+    local = load_local_project(args, context, project)
+    return asyncio.run(_restart_services(args, context, project, names, local))
 
 
-async def _restart_services(args: argparse.Namespace, context: Context) -> ExitCode:
+async def _restart_services(
+    args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
+) -> ExitCode:
     from dray.cli.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.wait.hooks import HookWatch
+    from dray.client import Write
 
-    project, services = parse_services(args.services, args, context)
+    write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
-        reply = await client.restart_services(project, services)
-        view = ChangesView(project, reply.revision, reply.services)
-        return await report_changes_and_wait(client, context, args, project, view)
+        deployed = await fetch_services(client, project)
+        if local is not None:
+            selected = select_services(project, deployed, names, local)
+            if not selected:
+                context.warn("nothing to restart")
+                return ExitCode.CONVERGED
+            names = [name for name in names if name in selected]
+        hooks = await HookWatch.begin(client, project)
+        reply = await client.restart_services(project, names, write, skip_dependents=args.no_deps)
+        changes, revision = {change.service: change for change in reply.services}, reply.revision
+        restarted = [deployed[name] for name in changes if name in deployed]
+        stopped = list_stopped_replicas(restarted)
+        for name in sorted(stopped.keys() - set(names)):
+            del stopped[name]
+            context.warn(f"note: {name} stays stopped; `dray start {project}/{name}` starts it")
+        if stopped:
+            started = await client.scale_services(project, stopped)
+            changes |= {change.service: change for change in started.services}
+            revision = started.revision
+        specs = [service.record.spec for service in restarted]
+        warn_about_unselected(context, "restart", () if names else list_unselected(local, specs))
+        note_discarded_files(context, specs)
+        view = ChangesView(project, revision, tuple(changes.values()))
+        status = await report_changes_and_wait(client, context, args, project, view)
+        hook_status = await hooks.report(context, changes)
+        return status or hook_status

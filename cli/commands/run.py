@@ -1,39 +1,62 @@
 """Run a job now, or run a command in a new container configured like a service.
 
-Without a service name, it is the older spelling of `dray daemon`.
+SERVICE is read from the Compose file, and its dependencies are started. PROJECT/SERVICE runs the
+deployed service. Without a service name, it is the older spelling of `dray daemon`.
 """
 
 from __future__ import annotations
 
 import argparse
-import contextlib
-import sys
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
-from dray.cli.command_line.targets import add_project_flags, parse_target
+from dray.cli.command_line.arguments import add_compose_flags
 from dray.cli.commands import daemon
 from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.errors import DrayError, NotFound
-
-if TYPE_CHECKING:
-    from dray.client import Client
-    from dray.views import RunOptions
-
+from dray.cli.exit_status import UsageError
+from dray.errors import InvalidRequest
 
 EXAMPLES = {
     "dray run shop/backup": "run the job backup now, and print its output",
-    "dray run -it shop/web sh": "open a shell in a new container of web",
+    "dray run web ./manage.py migrate": "start the dependencies of web, then run a command",
+    "dray run shop/web sh": "open a shell in a new container of the deployed web",
 }
 
-_KEEPALIVE_COMMAND: Final = ("sleep", "86400")  # keeps the container alive for an interactive exec
 _SIGTERM_EXIT_STATUS: Final = 128 + 15  # as shells report it
+_REPEATED_FLAGS: Final = (
+    ("--env-from-file", "env_from_files", "FILE", "set the environment variables of a file"),
+    ("-v --volume", "volumes", "SOURCE:TARGET[:ro]", "mount a volume, or a path of this host"),
+    ("--publish", "publish", "PORT:TARGET", "publish a port"),
+    ("-l --label", "labels", "NAME=VALUE", "label the container"),
+    ("--cap-add", "cap_add", "NAME", "add a Linux capability"),
+    ("--cap-drop", "cap_drop", "NAME", "drop a Linux capability"),
+)
+_SWITCHES: Final = {
+    "-P --service-ports": "publish the ports of the service",
+    "--use-aliases": "give it the DNS names of the service",
+    "--no-deps": "neither start nor wait for the services that it depends on",
+    "--build": "build the images first (default: only missing ones)",
+    "--remove-orphans": "remove services that are not in the file",
+    "-i --interactive": "connect standard input (default, except for a scheduled job)",
+    "-t --tty": "allocate a terminal (default: if input and output are one)",
+    "-T --no-tty": "do not allocate a terminal",
+    "-q --quiet": "print neither builds nor the dependencies that are started",
+    "--quiet-build": "print the output of a build only if it fails",
+    "--quiet-pull": "no effect: this is the default",
+    "--rm": "no effect: this is the default",
+}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     daemon.add_arguments(parser)
-    add_project_flags(parser)
+    add_compose_flags(parser, has_short_project=False)
+    parser.add_argument(
+        "-p",
+        dest="may_be_port",
+        action=_ProjectOrPort,
+        metavar="NAME|PORTS",
+        help="--project-name; with a colon, --publish",
+    )
     parser.add_argument(
         "-d",
         "--detach",
@@ -52,15 +75,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("-u", "--user", default="", help="user to run it as")
     parser.add_argument("-w", "--workdir", default="", metavar="DIR", help="working directory")
     parser.add_argument("--name", default="", help="DNS name for the container")
-    parser.add_argument(
-        "--no-deps", action="store_true", help="do not wait for the services that it depends on"
-    )
-    for flags in (("-i", "--interactive"), ("-t", "--tty")):
+    for flags, dest, metavar, text in _REPEATED_FLAGS:
         parser.add_argument(
-            *flags, action="store_true", help="connect this terminal, or standard input"
+            *flags.split(), dest=dest, action="append", default=[], metavar=metavar, help=text
         )
-    parser.add_argument("-T", "--no-tty", action="store_true", help="no effect without -i or -t")
-    parser.add_argument("--rm", action="store_true", help="no effect: this is the default")
+    for flags, text in _SWITCHES.items():
+        parser.add_argument(*flags.split(), action="store_true", help=text)
+    parser.add_argument(
+        "--interactive=false",
+        dest="no_stdin",
+        action="store_true",
+        help="leave standard input unread",
+    )
+    for flag, dest in (("-i=false", "no_stdin"), ("--tty=false", "no_tty"), ("--no-TTY", "no_tty")):
+        parser.add_argument(flag, dest=dest, action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument(
+        "--pull",
+        choices=("always", "missing", "never", "policy"),
+        default="policy",
+        metavar="always|missing|never",
+        help="when to pull the image (default: as `pull_policy` says)",
+    )
     parser.add_argument("target", nargs="?", metavar="[PROJECT/]SERVICE", help="the job or service")
     parser.add_argument(
         "command",
@@ -75,106 +110,39 @@ def run(args: argparse.Namespace, context: Context) -> int:
     import asyncio
 
     if not args.target:
-        if args.detach or args.interactive or args.tty or args.env or args.entrypoint:
+        has_list = any(getattr(args, dest) for _, dest, _, _ in _REPEATED_FLAGS)
+        if has_list or args.detach or args.interactive or args.tty or args.env or args.entrypoint:
             raise UsageError("no service was given", hint="dray run -it SERVICE sh")
         return daemon.run(args, context)
     if args.command[:1] == ["--"]:
         del args.command[0]
+    from dray.cli.running.options import build_run_options, parse_entrypoint
+    from dray.cli.running.preparation import prepare_run
+    from dray.cli.running.session import execute_run
+
+    parse_entrypoint(args.entrypoint)  # before anything is deployed
+    if args.publish and args.service_ports:
+        raise InvalidRequest("--publish cannot be combined with --service-ports")
+    if not all(label.find("=") > 0 for label in args.labels):
+        raise InvalidRequest("a label has no name or no value", hint="write --label NAME=VALUE")
+    if args.may_be_port:
+        context.warn(f"warning: -p {args.project_name} names the project; a port needs --publish")
+    prepared = prepare_run(args, context)
+    options = build_run_options(args, context, prepared)
     try:
-        return asyncio.run(_run_service(args, context))
+        return asyncio.run(execute_run(context, prepared, options, is_detached=args.detach))
     except asyncio.CancelledError:
         return _SIGTERM_EXIT_STATUS
 
 
-async def _run_service(args: argparse.Namespace, context: Context) -> int:
-    import asyncio
-    import signal
+class _ProjectOrPort(argparse.Action):
+    """`-p`: a port as in Compose if it cannot be the project's name."""
 
-    from dray.cli.connection import open_client
-    from dray.cli.job_output import JobRunFollower
-
-    main = asyncio.current_task()
-    assert main is not None
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        if signal.getsignal(number) is not signal.SIG_IGN:  # respect `nohup`
-            asyncio.get_running_loop().add_signal_handler(number, main.cancel)
-    name = parse_target(args.target, args, context, has_slot=False)
-    is_inside = args.interactive or args.tty
-    async with open_client(context) as client:
-        options = _build_run_options(args, context, is_inside=is_inside)
-        creating = asyncio.create_task(client.run_service(name.project, name.service, options))
-        try:
-            created = await asyncio.shield(creating)
-            if args.detach:
-                print(created.run, file=context.out)
-                return ExitCode.CONVERGED
-            followed = JobRunFollower(client, context, name.project, created.run)
-            if is_inside and await followed.wait_until_running():
-                return await _run_interactive(client, name.project, created.run, args)
-            await followed.stream_until_finished()
-        except asyncio.CancelledError:
-            created = await creating  # or the run would continue with nobody knowing its name
-            context.warn(f"stopping {created.run}")
-            with contextlib.suppress(DrayError):  # already finished
-                await client.stop_run(name.project, created.run)
-            raise
-        if followed.has_no_output and args.command and sys.stdin.isatty():
-            context.warn("it wrote no output; -it connects this terminal")
-        return await followed.fetch_exit_code(name.service, created.number)
-
-
-async def _run_interactive(
-    client: Client, project: str, name: str, args: argparse.Namespace
-) -> int:
-    """Exec the command, attached to this terminal, in a container that is kept alive for it."""
-    from dray.cli.console.terminal import run_attached, terminal_size
-    from dray.views import ExecStart, TaskTarget
-
-    has_tty = not args.no_tty and sys.stdin.isatty() and sys.stdout.isatty()
-    start = ExecStart(
-        TaskTarget(project=project, service=name),
-        tuple(_parse_entrypoint(args) + args.command),
-        tty=has_tty,
-        stdin=True,
-        size=terminal_size() if has_tty else None,
-    )
-    try:
-        return await run_attached(client, start)
-    finally:
-        with contextlib.suppress(NotFound):  # already stopped by someone else
-            await client.stop_run(project, name)
-
-
-def _build_run_options(
-    args: argparse.Namespace, context: Context, *, is_inside: bool
-) -> RunOptions:
-    from dray.views import RunOptions
-
-    environment = dict(context.settings.environment)
-    command, entrypoint = tuple(args.command), tuple(_parse_entrypoint(args))
-    if is_inside and not (command or entrypoint):
-        raise UsageError("-i and -t need a command", hint="dray run -it SERVICE sh")
-    if is_inside:
-        command, entrypoint = ((), _KEEPALIVE_COMMAND) if entrypoint else (_KEEPALIVE_COMMAND, ())
-    return RunOptions(
-        command,
-        entrypoint,
-        tuple(
-            variable if "=" in variable else f"{variable}={environment[variable]}"
-            for variable in args.env
-            if "=" in variable or variable in environment
-        ),
-        args.user,
-        args.workdir,
-        args.no_deps,
-        args.name,
-    )
-
-
-def _parse_entrypoint(args: argparse.Namespace) -> list[str]:
-    import shlex
-
-    try:
-        return shlex.split(args.entrypoint or "")
-    except ValueError as error:
-        raise UsageError(f"--entrypoint {args.entrypoint!r}: {error}") from error
+    def __call__(
+        self, _parser: object, args: argparse.Namespace, value: Any, _flag: object = None
+    ) -> None:
+        is_number = value.replace("-", "").isdecimal()
+        if ":" in value or "/" in value or (is_number and args.project_name):
+            args.publish = [*args.publish, value]
+        else:
+            args.project_name, args.may_be_port = value, is_number

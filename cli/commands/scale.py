@@ -3,11 +3,16 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
-from dray.cli.command_line.targets import add_project_flags, parse_target
+from dray.cli.command_line.targets import add_project_flags, are_declared, parse_target
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
+
+if TYPE_CHECKING:
+    from dray.views import Service
 
 EXAMPLES = {"dray scale shop/web=5 shop/worker=2": "scale two services at once"}
 
@@ -18,6 +23,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "scales", nargs="+", metavar="[PROJECT/]SERVICE=REPLICAS", help="the new replica counts"
     )
     add_project_flags(parser)
+    parser.add_argument(
+        "--no-deps",
+        action="store_true",
+        help="do not mention the stopped services that they depend on",
+    )
     add_wait_flags(parser)
     add_format_flag(parser)
 
@@ -31,20 +41,46 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _scale_services(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.connection import open_client
+    from dray.cli.lifecycle import fetch_services, find_dependencies, list_stopped_replicas
     from dray.cli.views.changes import ChangesView
     from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.wait.hooks import HookWatch
     from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
     project, replicas = _parse_replica_counts(args, context)
     async with open_client(context) as client:
         stopped = [name for name, count in replicas.items() if not count and not args.detach]
         tasks = await list_tasks_to_stop(client, project, stopped)
-        reply = await client.scale_services(project, replicas)
+        deployed = await fetch_services(client, project)
+        _note_differences(args, context, deployed, replicas)
+        if not args.no_deps:
+            running = [name for name, count in replicas.items() if count]
+            dependencies = find_dependencies(deployed, running)
+            for name in sorted(list_stopped_replicas(dependencies.values()).keys() - replicas):
+                context.warn(f"note: {name} stays stopped; `dray start {project}/{name}` starts it")
+        hooks = await HookWatch.begin(client, project)
+        reply = await client.scale_services(project, replicas, stays_stopped=True)
         view = ChangesView(project, reply.revision, reply.services)
         status = await report_changes_and_wait(
             client, context, args, project, view, is_scaling=True
         )
+        await hooks.report(context, replicas)  # no failure, as in `docker compose`
         return status or await check_tasks_stopped(client, context, tasks)
+
+
+def _note_differences(
+    args: argparse.Namespace,
+    context: Context,
+    deployed: Mapping[str, Service],
+    replicas: Mapping[str, int],
+) -> None:
+    """Say where `docker compose` would apply the file, or refuse to add replicas."""
+    if are_declared(list(replicas), args) and any(replicas.values()):
+        context.warn("note: scale does not apply the file; `dray up --scale` does")
+    for name in sorted(replicas.keys() & deployed.keys()):
+        spec = deployed[name].record.spec
+        if spec.task.container_name and spec.mode.replicas <= 1 < replicas[name]:
+            context.warn(f"warning: the replicas of {name} share its container_name as a DNS name")
 
 
 def _parse_replica_counts(args: argparse.Namespace, context: Context) -> tuple[str, dict[str, int]]:

@@ -3,79 +3,103 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import parse_services
-from dray.cli.commands import restart
-from dray.cli.commands.stop import fetch_services
+from dray.cli.command_line.arguments import (
+    WAIT_TIMEOUT_S_MAX,
+    add_format_flag,
+    add_wait_flags,
+    parse_duration_s,
+)
+from dray.cli.command_line.targets import add_service_arguments, parse_services
+from dray.cli.compose.local_project import (
+    list_unselected,
+    load_local_project,
+    warn_about_unselected,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.cli.lifecycle import (
+    fetch_services,
+    find_dependencies,
+    list_stopped_replicas,
+    select_services,
+)
+from dray.errors import Unimplemented
 
 if TYPE_CHECKING:
+    from dray.cli.views.changes import ChangesView
     from dray.client import Client
-    from dray.model import ServiceRecord
+    from dray.compose import Loaded
+    from dray.views import Service
 
 
 EXAMPLES = {"dray start -p shop": "start all stopped services of shop"}
 
-add_arguments = restart.add_arguments
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the command's arguments."""
+    add_service_arguments(parser)
+    add_wait_flags(parser)
+    parser.add_argument(
+        "--wait", action="store_true", help="wait until the services run, even with -d"
+    )
+    parser.add_argument(
+        "--wait-timeout",
+        dest="timeout",
+        type=lambda text: parse_duration_s(text) or WAIT_TIMEOUT_S_MAX,
+        default=argparse.SUPPRESS,
+        metavar="DURATION",
+        help="as --timeout, but 0 is a week",
+    )
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
-    """Start the services, and wait until they run."""
+    """Start the services and their dependencies, and wait until they run."""
     import asyncio
 
+    args.detach &= not args.wait
     project, names = parse_services(args.services, args, context)
-    return asyncio.run(_start_services(args, context, project, names))
+    local = None if names else load_local_project(args, context, project)
+    return asyncio.run(_start_services(args, context, project, names, local))
 
 
 async def _start_services(
-    args: argparse.Namespace, context: Context, project: str, names: list[str]
+    args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
 ) -> ExitCode:
     from dray.cli.connection import open_client
-    from dray.cli.wait.converged import wait_and_report_outcome
+    from dray.cli.wait.converged import report_changes_and_wait, wait_and_report_outcome
     from dray.deploy.rollout.progress import RolloutTracker
-    from dray.model import JOB_KINDS, ServiceModeKind
+    from dray.model import ServiceModeKind
 
     async with open_client(context) as client:
-        services = await fetch_services(client, project, names)
-        for name in names:
-            spec = services[name].record.spec
-            kind = spec.mode.kind
-            if spec.is_stopped:
-                continue
-            if kind in JOB_KINDS:
-                verb = "run" if spec.dray.schedule else "restart"
-                hint = f"`dray {verb} {project}/{name}` starts it"
-                context.warn(f"{name} is not changed: it is a job; {hint}")
-            elif kind is not ServiceModeKind.REPLICATED:
-                context.warn(f"{name} is not changed: it runs on every node")
-        stopped_records = [
-            service.record for service in services.values() if service.record.spec.is_stopped
-        ]
-        before = {
-            record.spec.name: await _last_nonzero_replica_count(client, project, record.spec.name)
-            for record in stopped_records
-        }
-        if names:  # whoever names one that never ran wants it to run
-            wanted = {name: number or 1 for name, number in before.items()}
-        else:
-            stopped = _most_recently_stopped(
-                [record for record in stopped_records if before[record.spec.name]]
+        deployed = await fetch_services(client, project)
+        services = select_services(project, deployed, names)
+        replicas = await _choose_replicas(client, context, services, is_named=bool(names))
+        dependencies = find_dependencies(deployed, names)
+        replicas |= list_stopped_replicas(dependencies.values())
+        exited = [name for name, item in (services | dependencies).items() if _has_exited(item)]
+        started = [*replicas, *exited]
+        for name in dict.fromkeys((*names, *find_dependencies(deployed, started))):
+            _warn_if_not_startable(context, deployed[name], is_named=name in names)
+        specs = (deployed[name].record.spec for name in started)
+        warn_about_unselected(context, "start", list_unselected(local, specs))
+        status = ExitCode.CONVERGED
+        view = await _write_starts(client, context, project, replicas, exited)
+        if view.changes:
+            status = await report_changes_and_wait(
+                client, context, args, project, view, is_scaling=not exited
             )
-            wanted = {name: number for name, number in before.items() if name in stopped}
-            for name in (name for name, number in before.items() if number and name not in stopped):
-                hint = f"`dray start {project}/{name}` starts it"
-                context.warn(f"{name} stays stopped: the last `dray stop` did not name it; {hint}")
-        status = await scale_and_wait(client, context, args, project, wanted)
+        else:
+            context.warn("nothing to start")
         # Exit code 0 says that they run, also of services that were not stopped.
         active = {
             name: service.record.revision
             for name, service in services.items()
             if service.record.spec.mode.kind is ServiceModeKind.REPLICATED
-            and not service.record.spec.is_stopped
-            and not service.is_converged
+            and not (service.record.spec.is_stopped or service.is_converged or name in exited)
         }
         if status or args.detach or not active:
             return status
@@ -84,37 +108,87 @@ async def _start_services(
         return await wait_and_report_outcome(client, context, project, progress, args.timeout)
 
 
-def _most_recently_stopped(stopped_records: Iterable[ServiceRecord]) -> set[str]:
-    """Return the stopped services that the most recent call scaled to zero.
+async def _choose_replicas(
+    client: Client, context: Context, services: Mapping[str, Service], *, is_named: bool
+) -> dict[str, int]:
+    """Return the replica counts of the services to start.
 
-    The others may be off on purpose: by `dray scale` or by their file.
+    One that `dray scale` or its file set to 0 starts only if it is named. Earlier releases did not
+    record the cause, so there the services that went to 0 last count as stopped.
     """
-    by_age = sorted(stopped_records, key=lambda record: record.created_unix_s)
-    return {record.spec.name for record in by_age if record.request_id == by_age[-1].request_id}
+    replicas = list_stopped_replicas(services.values())
+    records = [service.record for service in services.values() if service.record.spec.is_stopped]
+    last_request_id = None
+    for record in sorted(records, key=lambda record: -record.created_unix_s):
+        project, name = record.project, record.spec.name
+        count = replicas.get(name) or await _fetch_previous_replicas(client, project, name)
+        if count and not record.stays_stopped:
+            last_request_id = last_request_id or record.request_id
+        if is_named or (count and record.request_id == last_request_id):
+            replicas[name] = count or 1
+        elif count and name not in replicas:
+            hint = f"`dray start {project}/{name}` starts it"
+            context.warn(f"{name} stays stopped: it was scaled to 0; {hint}")
+    return replicas
 
 
-async def _last_nonzero_replica_count(client: Client, project: str, service: str) -> int:
+async def _fetch_previous_replicas(client: Client, project: str, service: str) -> int:
     """Return how many replicas a service had when it last had any; 0: never."""
     revisions = (await client.list_revisions(project, service)).revisions
-    return next(
-        (revision.spec.mode.replicas for revision in revisions if revision.spec.mode.replicas), 0
-    )
+    return next(filter(None, (revision.spec.mode.replicas for revision in revisions)), 0)
 
 
-async def scale_and_wait(
-    client: Client,
-    context: Context,
-    args: argparse.Namespace,
-    project: str,
-    replicas: Mapping[str, int],
-) -> ExitCode:
-    """Scale services, and wait for them as `args` says."""
+def _count_exited(service: Service) -> int:
+    """Return how many replicas have exited, and are not restarted by their policy."""
+    from dray.model import RestartCondition
+    from dray.views import SlotState
+
+    spec = service.record.spec
+    is_final = spec.task.restart.condition in (RestartCondition.NONE, RestartCondition.ON_FAILURE)
+    completed = sum(slot.count for slot in service.slots if slot.state is SlotState.COMPLETED)
+    return service.failed + (completed if is_final else 0)
+
+
+def _has_exited(service: Service) -> bool:
+    from dray.model import JOB_KINDS
+
+    is_job = service.record.spec.mode.kind in JOB_KINDS
+    return not is_job and 0 < service.desired <= _count_exited(service)
+
+
+def _warn_if_not_startable(context: Context, service: Service, *, is_named: bool) -> None:
+    from dray.model import GLOBAL_KINDS, JOB_KINDS
+
+    spec = service.record.spec
+    target = f"{service.record.project}/{spec.name}"
+    if spec.is_stopped or _has_exited(service):
+        return
+    if spec.mode.kind in JOB_KINDS:
+        verb = "run" if spec.dray.schedule else "restart"
+        context.warn(f"{spec.name} is not changed: it is a job; `dray {verb} {target}` starts it")
+    elif _count_exited(service):
+        hint = f"`dray restart {target}` replaces all"
+        context.warn(f"{spec.name} is not changed: only some replicas have exited; {hint}")
+    elif is_named and spec.mode.kind in GLOBAL_KINDS:
+        context.warn(f"{spec.name} is not changed: it runs on every node")
+
+
+async def _write_starts(
+    client: Client, context: Context, project: str, replicas: Mapping[str, int], exited: list[str]
+) -> ChangesView:
+    """Scale stopped services up, and replace the tasks of those that have exited."""
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import report_changes_and_wait
 
-    if not replicas:
-        context.warn(f"nothing to {args.verb}")
-        return ExitCode.CONVERGED
-    reply = await client.scale_services(project, replicas)
-    view = ChangesView(project, reply.revision, reply.services)
-    return await report_changes_and_wait(client, context, args, project, view, is_scaling=True)
+    view = ChangesView(project, 0, ())
+    if replicas:
+        scaled = await client.scale_services(project, replicas)
+        view = ChangesView(project, scaled.revision, scaled.services)
+    if exited:
+        try:
+            restarted = await client.restart_services(project, exited, skip_dependents=True)
+        except Unimplemented:
+            hint = "the scheduler is of an older release; use `dray restart`"
+            context.warn(f"exited, and not started again: {', '.join(exited)}: {hint}")
+            return view
+        view = ChangesView(project, restarted.revision, (*view.changes, *restarted.services))
+    return view

@@ -7,21 +7,33 @@ import contextlib
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import parse_services
-from dray.cli.commands import restart
+from dray.cli.command_line.arguments import add_format_flag, add_stop_flags, read_stop_grace_s
+from dray.cli.command_line.targets import add_service_arguments, parse_services
+from dray.cli.compose.local_project import (
+    list_unselected,
+    load_local_project,
+    warn_about_unselected,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.cli.lifecycle import fetch_services, note_discarded_files, select_services
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
     from dray.cli.views.changes import ChangesView
-    from dray.client import Client
+    from dray.client import Client, Write
+    from dray.compose import Loaded
     from dray.model import ServiceSpec
     from dray.views import Job, Run, Service
 
 EXAMPLES = {"dray stop shop/worker": "stop one service"}
 
-add_arguments = restart.add_arguments
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the command's arguments."""
+    add_service_arguments(parser)
+    add_stop_flags(parser)
+    add_format_flag(parser)
 
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -29,22 +41,36 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     project, names = parse_services(args.services, args, context)
-    return asyncio.run(_stop_services(args, context, project, names))
+    local = load_local_project(args, context, project)
+    return asyncio.run(stop_services(args, context, project, names, local))
 
 
-async def _stop_services(
-    args: argparse.Namespace, context: Context, project: str, names: list[str]
+async def stop_services(
+    args: argparse.Namespace,
+    context: Context,
+    project: str,
+    names: list[str],
+    local: Loaded | None = None,
 ) -> ExitCode:
+    """Stop some services of a project, or all, and wait as `args` says."""
     from dray.cli.connection import open_client
     from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.wait.hooks import HookWatch
     from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+    from dray.client import Write
 
+    write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
         runs, others = await _split_run_and_service_names(client, context, project, names)
-        services = await fetch_services(client, project, others) if others or not names else {}
+        deployed = await fetch_services(client, project)
+        services = select_services(project, deployed, others, local) if others or not names else {}
         stoppable, is_partial = _select_stoppable(context, project, services)
         tasks = [] if args.detach else await list_tasks_to_stop(client, project)
-        view = await _scale_to_zero(client, context, project, stoppable)
+        hooks = await HookWatch.begin(client, project)
+        view = await _scale_to_zero(client, context, project, stoppable, write)
+        running = [spec for spec in stoppable.values() if not spec.is_stopped]
+        warn_about_unselected(context, "stop", () if names else list_unselected(local, running))
+        note_discarded_files(context, running)
         if not names:  # listed only now, when no schedule can start another one
             runs = await _list_scheduled_runs(client, project, stoppable)
         await _stop_runs(client, context, project, runs)
@@ -53,6 +79,8 @@ async def _stop_services(
             status = await report_changes_and_wait(client, context, args, project, view)
         elif not runs:
             context.warn("nothing to stop")
+            if tasks and write.stop_grace_s is not None:
+                context.warn("warning: -t does not apply to containers that are stopping already")
         if not args.detach:
             stopped = {*stoppable, *runs}
             tasks = [task for task in tasks if task.slot.service in stopped]
@@ -60,6 +88,8 @@ async def _stop_services(
                 client, context, project, runs, args.timeout
             )
             status = status or await check_tasks_stopped(client, context, tasks)
+            hook_status = await hooks.report(context, stopped)
+            status = status or hook_status
     return status or (ExitCode.REFUSED if names and is_partial else ExitCode.CONVERGED)
 
 
@@ -90,7 +120,7 @@ def _select_stoppable(
 
 
 async def _scale_to_zero(
-    client: Client, context: Context, project: str, specs: Mapping[str, ServiceSpec]
+    client: Client, context: Context, project: str, specs: Mapping[str, ServiceSpec], write: Write
 ) -> ChangesView | None:
     """Stop services and suspend schedules in one write; None: all are stopped already."""
     from dray.cli.views.changes import ChangesView
@@ -99,14 +129,14 @@ async def _scale_to_zero(
     if not replicas:
         return None
     try:
-        reply = await client.scale_services(project, replicas)
+        reply = await client.scale_services(project, replicas, write, is_stop=True)
     except FailedPrecondition as error:
         others = {name: specs[name] for name in replicas if not specs[name].dray.schedule}
         if len(others) == len(replicas) or "only replicated services" not in error.message:
             raise
         for name in sorted(replicas.keys() - others.keys()):
             context.warn(f"{name} keeps its schedule: upgrade the managers to suspend it")
-        return await _scale_to_zero(client, context, project, others)
+        return await _scale_to_zero(client, context, project, others, write)
     return ChangesView(project, reply.revision, reply.services)
 
 
@@ -156,7 +186,8 @@ async def _list_jobs(client: Client, project: str) -> tuple[Job, ...]:
     try:
         return (await client.list_jobs(project)).jobs
     except DrayError as error:
-        if error.code is ErrorCode.UNIMPLEMENTED:  # the scheduler is of an older release
+        # The scheduler is of an older release, or the project is not deployed.
+        if error.code in (ErrorCode.UNIMPLEMENTED, ErrorCode.NOT_FOUND):
             return ()
         raise
 
@@ -191,21 +222,3 @@ async def _wait_for_runs_to_stop(
         context.warn(f"{', '.join(runs)}: still stopping after {timeout_s:g} s")
         return ExitCode.TIMED_OUT
     return ExitCode.CONVERGED
-
-
-async def fetch_services(client: Client, project: str, names: list[str]) -> dict[str, Service]:
-    """Return services of a project by name.
-
-    Args:
-        names: Only these; empty: all.
-
-    Raises:
-        NotFound: There is no such service.
-    """
-    listed = (await client.list_services(project)).services
-    services = {service.record.spec.name: service for service in listed}
-    if missing := [name for name in names if name not in services]:
-        raise NotFound(f"there is no service {project}/{missing[0]}", hint="see `dray ps`")
-    if not services:
-        raise NotFound(f"there is no project {project} with services", hint="see `dray ls`")
-    return {name: services[name] for name in names or sorted(services)}

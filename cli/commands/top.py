@@ -6,7 +6,11 @@ import argparse
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project_flags, project_from_flags
+from dray.cli.command_line.targets import (
+    add_project_flags,
+    note_difference_for_scripts,
+    select_listed_project,
+)
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
 
@@ -34,7 +38,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         run_tui,
     )
 
-    project = project_from_flags(args, context)
+    project = select_listed_project(args, context)
     if not args.once and is_terminal():
         if is_textual_installed():
             from dray.cli.ui.core.locations import PageKind
@@ -42,6 +46,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
             return asyncio.run(run_tui(context, project, PageKind.USE))
         context.warn(f"this is a snapshot; to follow it live: {TEXTUAL_INSTALL_COMMAND}")
     context.call(lambda client: _print_usage_snapshot(client, context, project))
+    note_difference_for_scripts(context, "this lists no processes; `dray exec SERVICE ps` does")
     return ExitCode.CONVERGED
 
 

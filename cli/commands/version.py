@@ -33,6 +33,8 @@ CONNECT_TIMEOUT_S: Final = 2.0
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     """Add the command's arguments."""
     add_format_flag(parser)
+    parser.add_argument("-f", dest="format", metavar="FORMAT", help="like --format")
+    parser.add_argument("--short", action="store_true", help="only this command's version number")
     parser.add_argument(
         "--client", action="store_true", help="only this command's version, as `dray --version`"
     )
@@ -47,6 +49,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the client's version first, then those that the cluster reports."""
+    if args.short:
+        print(__version__, file=context.out)
+        return ExitCode.CONVERGED
     import platform
 
     from dray.cli.views.installation import ComponentVersion, VersionsView

@@ -20,6 +20,9 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="do not deploy the project first; it must be running already",
     )
+    parser.add_argument(
+        "--quiet", dest="quiet_build", action="store_true", help="hide the output of builds"
+    )
     add_compose_flags(parser)
 
 

@@ -8,7 +8,7 @@ import textwrap
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.utils.terminal_text import escape_controls, escape_line
+from dray.utils.terminal_text import can_redraw, escape_controls, escape_line, hides_progress
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -40,7 +40,10 @@ def progress_display(
     On a terminal each service has a line that is redrawn in place, with its problems below, and the
     final frame stays on screen. Otherwise the lines are written one after the other.
     """
-    if not context.err.isatty():
+    if hides_progress(context.err):
+        yield lambda _: None
+        return
+    if not can_redraw(context.err):
         yield lambda lines: context.err.writelines(f"{line}\n" for line in lines)
         return
     from rich.live import Live

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Final, TextIO
 
-from dray.utils.terminal_text import escape_line, get_raw_stream
+from dray.utils.terminal_text import can_redraw, escape_line, get_raw_stream, hides_progress
 
 _CLEAR_LINE: Final = "\r\x1b[K"  # carriage return, then erase the line
 
@@ -16,7 +16,8 @@ class StatusLine:
     def __init__(self, stream: TextIO) -> None:
         """Write to a stream; nothing yet."""
         self._stream = get_raw_stream(stream)
-        self._is_terminal = stream.isatty()
+        self._is_terminal = can_redraw(stream)
+        self._is_hidden = hides_progress(stream)
         self._current_text = ""
 
     def __enter__(self) -> StatusLine:
@@ -32,7 +33,7 @@ class StatusLine:
     def show(self, text: str) -> None:
         """Show a text, unless it is there already."""
         text = escape_line(text)
-        if text == self._current_text:
+        if self._is_hidden or text == self._current_text:
             return
         self._current_text = text
         if self._is_terminal:

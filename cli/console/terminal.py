@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import os
 import signal
 import sys
 import termios
 import tty
+from collections.abc import AsyncIterator, Callable
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from dray.errors import DrayError
 from dray.utils.timeouts import cancel_and_wait
-from dray.views import ExecInput, TerminalSize
+from dray.views import ExecInput, ExecOutput, TerminalSize
 
 if TYPE_CHECKING:
     from dray.client import Client, ExecSession
@@ -22,7 +24,14 @@ if TYPE_CHECKING:
 
 STDIN_READ_BYTES_MAX: Final = 32_768  # read at once
 QUEUED_INPUTS_MAX: Final = 64  # queued input chunks; when full, reading pauses
-_FORWARDED_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGQUIT, signal.SIGHUP)
+_FORWARDED_SIGNALS: Final = (
+    signal.SIGINT,
+    signal.SIGTERM,
+    signal.SIGQUIT,
+    signal.SIGHUP,
+    signal.SIGUSR1,
+    signal.SIGUSR2,
+)
 
 
 def terminal_size() -> TerminalSize:
@@ -34,8 +43,26 @@ def terminal_size() -> TerminalSize:
 class AttachedTerminal:
     """Passes keys, sizes and signals to a command, and puts the terminal back afterwards."""
 
-    def __init__(self, session: ExecSession, *, is_raw: bool) -> None:
-        """Attach to a command; with `is_raw` keys go to it one by one, Ctrl-C included."""
+    def __init__(
+        self,
+        session: ExecSession,
+        *,
+        is_raw: bool,
+        has_input: bool = True,
+        intercept: Callable[[signal.Signals], bool] | None = None,
+    ) -> None:
+        """Attach to a command; with `is_raw` keys go to it one by one, Ctrl-C included.
+
+        Args:
+            intercept: Returns whether it has handled a signal, which is then not forwarded.
+        """
+        self._has_input = has_input
+        self._intercept = intercept
+        self._signals = [
+            number
+            for number in (_FORWARDED_SIGNALS if intercept or not is_raw else ())
+            if number is not signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN
+        ]
         self._session = session
         self._is_raw_mode = is_raw
         self._input_queue: asyncio.Queue[ExecInput] = asyncio.Queue(maxsize=QUEUED_INPUTS_MAX)
@@ -48,9 +75,8 @@ class AttachedTerminal:
             self._saved_termios = termios.tcgetattr(sys.stdin.fileno())
             tty.setraw(sys.stdin.fileno())
             loop.add_signal_handler(signal.SIGWINCH, self._forward_resize)
-        else:
-            for number in _FORWARDED_SIGNALS:
-                loop.add_signal_handler(number, self._forward_signal, number)
+        for number in self._signals:
+            loop.add_signal_handler(number, self._forward_signal, number)
         self._send_task = asyncio.create_task(
             self._send_queued_input(), name="input of the command"
         )
@@ -61,37 +87,39 @@ class AttachedTerminal:
         loop = asyncio.get_running_loop()
         if self._is_raw_mode:
             loop.remove_signal_handler(signal.SIGWINCH)
-        else:
-            for number in _FORWARDED_SIGNALS:
-                loop.remove_signal_handler(number)
+        for number in self._signals:
+            loop.remove_signal_handler(number)
         if self._saved_termios is not None:
-            termios.tcsetattr(sys.stdin.fileno(), termios.TCSADRAIN, self._saved_termios)
+            with contextlib.suppress(termios.error):  # it has hung up
+                termios.tcsetattr(sys.stdin.fileno(), termios.TCSADRAIN, self._saved_termios)
         tasks = [task for task in (self._send_task, self._read_task) if task is not None]
         await cancel_and_wait(*tasks)
 
-    def write_stdout(self, data: bytes) -> None:
-        """Write the command's standard output."""
-        sys.stdout.buffer.write(data)
-        sys.stdout.buffer.flush()
+    async def copy_output(self, outputs: AsyncIterator[ExecOutput]) -> int:
+        """Write the command's output here, and return its exit status.
 
-    def write_stderr(self, data: bytes) -> None:
-        """Write the command's standard error."""
-        sys.stderr.buffer.write(data)
-        sys.stderr.buffer.flush()
+        Raises:
+            OSError: Standard input cannot be read, or the output cannot be written.
+        """
+        writing = asyncio.create_task(_write_output(outputs), name="output of the command")
+        try:
+            await asyncio.wait({writing, self._read_task}, return_when=asyncio.FIRST_COMPLETED)
+            if self._read_task.done():
+                self._read_task.result()
+            return await writing
+        finally:
+            await cancel_and_wait(writing)
 
     async def _read_stdin(self) -> None:
         """Read what is typed or piped until its end, no faster than it can be sent."""
-        loop = asyncio.get_running_loop()
-        descriptor = sys.stdin.fileno()
-        while True:
-            try:
-                data = await _read_when_ready(loop, descriptor)
-            except PermissionError:  # epoll takes no plain files: they can always be read
-                data = await asyncio.to_thread(os.read, descriptor, STDIN_READ_BYTES_MAX)
-            if not data:
-                await self._input_queue.put(ExecInput(stdin_end=True))
-                return
-            await self._input_queue.put(ExecInput(stdin=data))
+        try:
+            while self._has_input and (data := await _read_chunk(sys.stdin.fileno())):
+                await self._input_queue.put(ExecInput(stdin=data))
+        except OSError as error:
+            # `nohup` leaves an unreadable descriptor, and so does a terminal that has hung up.
+            if error.errno != errno.EBADF and not self._is_raw_mode:
+                raise
+        await self._input_queue.put(ExecInput(stdin_end=True))
 
     async def _send_queued_input(self) -> None:
         with contextlib.suppress(DrayError):  # the output stream reports the error
@@ -99,10 +127,12 @@ class AttachedTerminal:
                 await self._session.send(await self._input_queue.get())
 
     def _forward_resize(self) -> None:
-        self._enqueue_or_drop(ExecInput(resize=terminal_size()))
+        if sys.stdout.isatty():
+            self._enqueue_or_drop(ExecInput(resize=terminal_size()))
 
     def _forward_signal(self, number: signal.Signals) -> None:
-        self._enqueue_or_drop(ExecInput(signal=number.name))
+        if self._intercept is None or not self._intercept(number):
+            self._enqueue_or_drop(ExecInput(signal=number.name))
 
     def _enqueue_or_drop(self, message: ExecInput) -> None:
         with contextlib.suppress(asyncio.QueueFull):
@@ -117,16 +147,28 @@ async def run_attached(client: Client, start: ExecStart) -> int:
     """
     async with (
         client.exec(start) as session,
-        AttachedTerminal(session, is_raw=start.tty) as terminal,
+        AttachedTerminal(session, is_raw=start.tty, has_input=start.stdin) as terminal,
     ):
-        status = 0
-        async for output in session.output():  # the status comes last, or an error
-            if output.stdout:
-                terminal.write_stdout(output.stdout)
-            if output.stderr:
-                terminal.write_stderr(output.stderr)
-            status = output.exit_code or 0
-        return status
+        return await terminal.copy_output(session.output())
+
+
+async def _write_output(outputs: AsyncIterator[ExecOutput]) -> int:
+    while (output := await anext(outputs)).exit_code is None:  # it comes last, or an error
+        for stream, data in (
+            (sys.stdout.buffer, output.stdout),
+            (sys.stderr.buffer, output.stderr),
+        ):
+            if data:
+                stream.write(data)
+                stream.flush()
+    return output.exit_code
+
+
+async def _read_chunk(descriptor: int) -> bytes:
+    try:
+        return await _read_when_ready(asyncio.get_running_loop(), descriptor)
+    except PermissionError:  # epoll takes no plain files: they can always be read
+        return await asyncio.to_thread(os.read, descriptor, STDIN_READ_BYTES_MAX)
 
 
 async def _read_when_ready(loop: asyncio.AbstractEventLoop, descriptor: int) -> bytes:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Self
 from dray.cli.console.status_line import StatusLine
 from dray.cli.views.backups import format_progress
 from dray.clock import SystemClock
+from dray.utils.terminal_text import can_redraw
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
@@ -40,7 +41,7 @@ class TransferDisplay:
         now_s = self._clock.monotonic_s()
         if progress is None:
             self.clear()
-        elif self._stream.isatty() or now_s - self._shown_s >= LOG_INTERVAL_S:
+        elif can_redraw(self._stream) or now_s - self._shown_s >= LOG_INTERVAL_S:
             self._shown_s = now_s
             self._line.show(f"{self._subject}: {format_progress(progress)}")
 

@@ -3,32 +3,57 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dray.cli.storage.inventory import CONCURRENT_REQUESTS_MAX, StorageInventory, fetch_inventory
+from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.errors import DrayError, NotFound
 from dray.views import StorageRemoval
+from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.cli.storage.core import NodePrunePlan
     from dray.client import Client
+    from dray.views import Task
 
 
+_NAMES_SHOWN_MAX: Final = 10
 LIST_VOLUMES_TIMEOUT_S: Final = 15.0  # a hung engine must not hold up the removal
 
 
-async def try_fetch_inventory(client: Client) -> StorageInventory:
-    """Return the nodes' storage; a failure does not stop the removal."""
+async def try_fetch_inventory(client: Client, nodes: Collection[str] = ()) -> StorageInventory:
+    """Return the storage of nodes (empty: all); a failure does not stop the removal."""
     try:
         async with asyncio.timeout(LIST_VOLUMES_TIMEOUT_S):
-            return await fetch_inventory(client)
+            return await fetch_inventory(client, nodes)
     except TimeoutError:
         return StorageInventory(
             {}, (f"a node did not list its volumes within {LIST_VOLUMES_TIMEOUT_S:g} s",)
         )
     except DrayError as error:
         return StorageInventory({}, (error.message,))
+
+
+async def note_kept_anonymous_volumes(
+    client: Client, warn: Callable[[str], None], tasks: Collection[Task]
+) -> None:
+    """Name the services of removed tasks that `docker compose up` would give new volumes."""
+    if not tasks:
+        return
+    services = {(task.slot.project, task.slot.service) for task in tasks}
+    inventory = await try_fetch_inventory(client, {task.node_name for task in tasks} - {""})
+    owners = {
+        key.service
+        for storage in inventory.storage_by_node.values()
+        for volume in storage.volumes
+        if (key := parse_anonymous_key(volume.key)) and (volume.project, key.service) in services
+    }
+    if owners:
+        warn(
+            "note: the next `dray up` reuses the anonymous volumes of "
+            f"{join_truncated(sorted(owners), _NAMES_SHOWN_MAX)}; `dray volume rm` removes one"
+        )
 
 
 def summarize_volume_removal(

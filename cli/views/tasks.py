@@ -120,3 +120,15 @@ def container_ids(tasks: Sequence[Task], *, with_ended: bool) -> list[str]:
     reports = [task.observed for task in tasks if task.observed and task.observed.container_id]
     running = ("RUNNING", "STOPPING")
     return [report.container_id for report in reports if with_ended or report.state.name in running]
+
+
+def to_docker_state(task: Task) -> str:
+    """Return the state that Docker would report for a task's container; empty: it is unknown."""
+    match task.state.name:
+        case "RUNNING" | "UNHEALTHY" | "STOPPING":
+            return "running"
+        case "PENDING" | "STARTING":
+            return "restarting" if task_restart_count(task) else "created"
+        case "COMPLETED" | "FAILED":
+            return "restarting" if task.observed and task.observed.next_attempt_unix_s else "exited"
+    return ""

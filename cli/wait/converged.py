@@ -16,6 +16,7 @@ from dray.deploy.waiting import (
     select_awaited_revisions,
     wait_with_timeout,
 )
+from dray.utils.terminal_text import can_redraw
 
 if TYPE_CHECKING:
     from dray.cli.context import Context
@@ -51,7 +52,7 @@ async def report_changes_and_wait(
         context.print_result(view)
     else:
         # On a terminal a block follows with every service.
-        is_shown = context.out.isatty() and context.err.isatty() and not args.detach
+        is_shown = context.out.isatty() and can_redraw(context.err) and not args.detach
         lines = change_summary_lines if is_shown else change_lines
         context.out.writelines(f"{line}\n" for line in lines(project, view.changes))
         context.out.flush()
@@ -77,7 +78,7 @@ async def wait_and_report_outcome(
                 context.warn(f"warning: {line}")
             return ExitCode.CONVERGED
         blocked = progress.unconverged_services()
-        if not context.err.isatty():  # a terminal's progress block shows them
+        if not can_redraw(context.err):  # a terminal's progress block shows them
             for line in list_failure_reasons(progress, outcome):
                 context.warn(line)
         lines = await fetch_log_tails(client, project, blocked)

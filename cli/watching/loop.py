@@ -124,7 +124,7 @@ def _apply_actions(
         flags.services, flags.no_deps, flags.remove_orphans = [service], True, False
         flags.scales = [scale for scale in args.scales if scale[0] == service]
         flags.build, flags.no_build = actions.needs_rebuild, not actions.needs_rebuild
-        flags.force_recreate = actions.needs_restart
+        flags.force_recreate, flags.no_recreate = actions.needs_restart, False
         report(f"{service}: {'rebuilding it' if actions.needs_rebuild else 'restarting it'}")
         try:
             if deploy(flags, context) == ExitCode.CONVERGED and actions.needs_rebuild:

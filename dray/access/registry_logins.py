@@ -44,10 +44,7 @@ def read_registry_credentials(
     Raises:
         FailedPrecondition: The file is malformed, or a credential helper fails.
     """
-    directory = environment.get("DOCKER_CONFIG") or str(
-        Path(environment.get("HOME", "/")) / ".docker"
-    )
-    path = Path(directory) / "config.json"
+    path = _locate_config(environment)
     config = _read_config(path)
     variable_entries = _parse_auth_config_variable(environment.get(AUTH_CONFIG_VARIABLE, ""), warn)
     credentials = {}
@@ -58,6 +55,20 @@ def read_registry_credentials(
         if entry:
             credentials[registry] = json.dumps(entry, sort_keys=True).encode()
     return credentials
+
+
+def has_default_proxy(environment: Mapping[str, str]) -> bool:
+    """Return whether Docker's client on this host passes proxy variables to containers."""
+    try:
+        proxies = _read_config(_locate_config(environment)).get("proxies")
+    except FailedPrecondition:
+        return False
+    return isinstance(proxies, dict) and bool(proxies.get("default"))
+
+
+def _locate_config(environment: Mapping[str, str]) -> Path:
+    directory = environment.get("DOCKER_CONFIG") or Path(environment.get("HOME", "/"), ".docker")
+    return Path(directory, "config.json")
 
 
 # ---- sources of entries

@@ -347,7 +347,7 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
             force_replace: Replace tasks that have not changed, too.
             is_partial: Change only what `project` names; all else of it stays as it is. From
                 `wire_minor` 4 of the cluster on.
-            removed: With `is_partial`: what is removed, such as "services.web" or "secrets.pw".
+            removed: What is removed: "services.web", or with `is_partial` also "secrets.pw".
             relabeled_configs: With `is_partial`: stored configs that get these labels. A content is
                 optional, and refused if it is not the stored one. From `wire_minor` 9 on.
             relabeled_secrets: The same for secrets.
@@ -369,6 +369,8 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
             requests[0].relabeled_secrets.append(to_proto(secret, spec_pb2.SecretSpec))
         if len(requests) == 1:
             return await self._call_write(requests[0], write, views.ApplyProjectResponse)
+        if write.stop_grace_s is not None:
+            await self._require_stop_options()
         requests[0].write.CopyFrom(self._encode_write_options(write))
         return await self._apply_project_in_chunks(requests)
 
@@ -472,10 +474,22 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._list_with_retries(request, views.ListProjectsResponse, "projects")
 
     async def remove_project(
-        self, project: str, write: Write = DEFAULT_WRITE, *, remove_volumes: bool = False
+        self,
+        project: str,
+        write: Write = DEFAULT_WRITE,
+        *,
+        remove_volumes: bool = False,
+        keep_volumes: Sequence[str] = (),
     ) -> views.RemoveProjectResponse:
-        """Stop and remove a project; with `remove_volumes`, its data too."""
-        request = cluster_pb2.RemoveProjectRequest(project=project, remove_volumes=remove_volumes)
+        """Stop and remove a project; with `remove_volumes`, its data too.
+
+        `keep_volumes` has the keys of volumes that stay; an older scheduler then keeps all.
+        """
+        request = cluster_pb2.RemoveProjectRequest(
+            project=project,
+            remove_volumes=remove_volumes and not keep_volumes,
+            remove_volumes_except=keep_volumes if remove_volumes else (),
+        )
         return await self._call_write(request, write, views.RemoveProjectResponse)
 
     # --- services ---
@@ -493,19 +507,45 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, ChunkedProjectCalls):
         return await self._list_with_retries(request, views.ListServicesResponse, "services")
 
     async def scale_services(
-        self, project: str, replicas: Mapping[str, int], write: Write = DEFAULT_WRITE
+        self,
+        project: str,
+        replicas: Mapping[str, int],
+        write: Write = DEFAULT_WRITE,
+        *,
+        is_stop: bool = False,
+        stays_stopped: bool = False,
     ) -> views.ScaleServicesResponse:
-        """Change the number of replicas of services; no task is replaced."""
-        request = cluster_pb2.ScaleServicesRequest(project=project)
+        """Change the number of replicas of services; no task is replaced.
+
+        Args:
+            is_stop: Services that are scaled to 0 keep their number as `stopped_replicas`.
+            stays_stopped: `dray start` starts those only by name.
+        """
+        request = cluster_pb2.ScaleServicesRequest(
+            project=project, is_stop=is_stop, stays_stopped=stays_stopped
+        )
         for service, number in sorted(replicas.items()):
             request.scales.add(service=service, replicas=number)
         return await self._call_write(request, write, views.ScaleServicesResponse)
 
     async def restart_services(
-        self, project: str, services: Sequence[str] = (), write: Write = DEFAULT_WRITE
+        self,
+        project: str,
+        services: Sequence[str] = (),
+        write: Write = DEFAULT_WRITE,
+        *,
+        skip_dependents: bool = False,
     ) -> views.RestartServicesResponse:
-        """Replace the tasks of the named services, or of all, without changing their spec."""
-        request = cluster_pb2.RestartServicesRequest(project=project, services=services)
+        """Replace the tasks of the named services, or of all, without changing their spec.
+
+        Args:
+            skip_dependents: Leave out the services that depend on them with `restart: true`.
+        """
+        if skip_dependents:
+            await self._require_stop_options()
+        request = cluster_pb2.RestartServicesRequest(
+            project=project, services=services, skip_dependents=skip_dependents
+        )
         return await self._call_write(request, write, views.RestartServicesResponse)
 
     async def run_service(

@@ -14,7 +14,7 @@ from dray import views
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.client.base import ClientCore
 from dray.convert import from_proto
-from dray.errors import DrayError, ErrorCode
+from dray.errors import DrayError, ErrorCode, Unimplemented
 from dray.names import RequestId, id_bytes
 
 LIST_ITEMS_MAX: Final = 1_000_000  # items of one list in memory; more: ask by project or node
@@ -33,14 +33,18 @@ class Write:
         if_revision: Apply only if the object still has this revision; 0: it must not exist; None:
             unconditionally.
         dry_run: Check and plan, change nothing.
+        stop_grace_s: Replaces `stop_grace_period` for the containers of the services that this
+            write stops, removes or replaces.
     """
 
     request_id: RequestId | None = None
     if_revision: int | None = None
     dry_run: bool = False
+    stop_grace_s: float | None = None
 
 
 DEFAULT_WRITE: Final[Write] = Write()
+_STOP_OPTIONS_WIRE_MINOR: Final = 15  # first with `stop_grace_s` and `skip_dependents`
 
 
 class UnaryCalls(ClientCore):
@@ -69,14 +73,25 @@ class UnaryCalls(ClientCore):
     async def _call_write(
         self, request: Any, write: Write, reply_class: type[_V], *, extra_s: float = 0.0
     ) -> _V:
+        if write.stop_grace_s is not None:
+            await self._require_stop_options()
         request.write.CopyFrom(self._encode_write_options(write))
         return await self._call(request, reply_class, is_write=True, extra_s=extra_s)
+
+    async def _require_stop_options(self) -> None:
+        """Refuse an option that an older scheduler would ignore."""
+        info = await self._call(cluster_pb2.GetClusterInfoRequest(), views.GetClusterInfoResponse)
+        if info.wire_minor < _STOP_OPTIONS_WIRE_MINOR:
+            raise Unimplemented(
+                "the cluster's schedulers are older than this option", hint="upgrade them first"
+            )
 
     def _encode_write_options(self, write: Write) -> types_pb2.WriteOptions:
         return types_pb2.WriteOptions(
             request_id=id_bytes(write.request_id or self.ids.new()),
             if_revision=write.if_revision,
             dry_run=write.dry_run,
+            stop_grace_s=write.stop_grace_s,
         )
 
     async def _list_with_retries(self, request: Any, reply_class: type[_V], items: str) -> _V:

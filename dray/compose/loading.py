@@ -17,6 +17,7 @@ from dray.compose.types import (
     Rejected,
     SecretResolver,
 )
+from dray.compose.variables import select_compose_variables
 
 _NO_POSITION: Final = Position("", 0, 0)
 
@@ -51,6 +52,7 @@ def load(
         local_sources=canonical.local_sources,
         resolved_secrets=canonical.resolved_secrets,
         has_encrypted_variables=canonical.has_encrypted_variables,
+        compose_variables=select_compose_variables(canonical.environment),
         declared_services=frozenset(canonical.disabled_services).union(
             service.name for service in converted.project.services
         ),

@@ -63,6 +63,8 @@ class LoadSession:
         problems: What is wrong so far.
         budget: What may still be read.
         unset_variables: Variables that were unset, and where each was first used.
+        used_variables: Variables that the files refer to.
+        anchored_keys: Top-level keys that define a YAML anchor.
         used_files: Every file that was read, in order.
         contents_from_variables: Contents of configs and secrets that come from a variable, by
             (section, name).
@@ -70,7 +72,7 @@ class LoadSession:
         malformed_env_fallback: The environment if the project's `.env` is malformed.
         project_name: The project's name, once it is known.
         job_names: Names of the services that files have under `jobs:`.
-        env_warnings: Values of env files that refer to variables which are not set.
+        env_warnings: Unset variables in env files, and a `$PWD` that suggests another name.
         redactor: Knows where confidential values were used.
         local_sources: Bind mount sources that were written relative to this host.
         resolver: Decrypts files and runs commands; None: both are refused.
@@ -93,6 +95,8 @@ class LoadSession:
         self.problems = ProblemCollector()
         self.budget = SizeBudget()
         self.unset_variables: dict[str, SourceMark | None] = {}
+        self.used_variables: set[str] = set()
+        self.anchored_keys: set[str] = set()
         self.used_files: dict[str, None] = {}
         self.contents_from_variables: dict[KeyPath, bytes] = {}
         self.home = dict(request.environment).get("HOME") or FALLBACK_HOME
@@ -200,6 +204,7 @@ class LoadSession:
         """
         documents = self.peek_documents(path, mark, where)
         del self._documents_by_path[path]
+        self.anchored_keys.update(*(document.anchored_keys for document in documents))
         return documents
 
     def peek_documents(
@@ -229,6 +234,7 @@ class LoadSession:
 
         def lookup(name: str, mark: SourceMark | None, path: KeyPath) -> str | None:
             value = environment.get(name)
+            self.used_variables.add(name)
             self.redactor.record_substitution(mark, name, value or "")
             self.charge_size_budget(0, mark, path, len(value or ""))
             if name in ("HOME", "PWD") and value and value.strip("/"):

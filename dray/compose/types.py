@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias
 
 from dray.model import ProjectSpec, StringMap
+from dray.names import pre_start_name
 
 SERVICE_COMPLETED_CONDITION: Final = "service_completed_successfully"
 """The condition of `depends_on` that makes the other service a job."""
@@ -93,6 +94,10 @@ class LoadRequest:
         allow_ignored: Load although some keys have no effect here; they are listed in
             `Loaded.ignored`.
         secret_scope: What is decrypted or fetched.
+        applied_variables: The `COMPOSE_*` variables that the caller has applied itself.
+        warnings: Warnings about the choice of the files; they are passed on to `Loaded.warnings`.
+        directory_link: The symbolic link through which the user entered the project directory.
+        is_partial: Only `services` and their dependencies are used; others may lack env files.
     """
 
     files: tuple[str, ...]
@@ -105,6 +110,10 @@ class LoadRequest:
     interpolate: bool = True
     allow_ignored: bool = False
     secret_scope: SecretScope = SecretScope.ALL
+    applied_variables: frozenset[str] = frozenset()
+    warnings: tuple[Problem, ...] = ()
+    directory_link: str = ""
+    is_partial: bool = False
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -171,13 +180,14 @@ class Loaded:
         refusals: Unsupported settings, which make `dray up` refuse. With
             `LoadRequest.allow_ignored` only those remain that cannot be ignored.
         ignored: What has no effect here, with the reason.
-        warnings: Variables that were not set and were replaced by nothing.
+        warnings: Unset or ignored variables, and misspelled extensions.
         used_files: Every file that was read.
         local_sources: Absolute sources of the bind mounts that were written relative to this host:
             as a relative path, or with `~`, `$HOME` or `$PWD`.
         resolved_secrets: Keys of the secrets that were decrypted or came from a command.
         has_encrypted_variables: Whether an env file was encrypted.
         declared_services: All services of the files, also those of inactive profiles.
+        compose_variables: The `COMPOSE_*` variables, also those of env files.
     """
 
     project: ProjectSpec
@@ -191,11 +201,19 @@ class Loaded:
     resolved_secrets: frozenset[str] = frozenset()
     has_encrypted_variables: bool = False
     declared_services: frozenset[str] = frozenset()
+    compose_variables: Mapping[str, str] = field(default_factory=dict, repr=False)
 
     def list_orphans(self, deployed: ProjectSpec | None) -> tuple[str, ...]:
         """Return the services of the deployed project that the files do not have."""
-        names = (service.name for service in deployed.services) if deployed else ()
-        return tuple(name for name in names if name not in self.declared_services)
+        services = deployed.services if deployed else ()
+        active = {service.name for service in self.project.services}
+        known = self.declared_services | {  # the steps of inactive services are not loaded
+            pre_start_name(service.name, number)
+            for service in services
+            if service.name in self.declared_services and service.name not in active
+            for number in range(1, len(service.depends_on) + 1)
+        }
+        return tuple(service.name for service in services if service.name not in known)
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,22 +15,37 @@ from dray.access.secret_sources import SecretSources
 from dray.client import Client, Write
 from dray.compose import Loaded, Position, Problem, Rejected, load
 from dray.compose.parse.tree import mark_at
+from dray.compose.variables import is_enabled
+from dray.deploy.container_notes import list_container_warnings
 from dray.deploy.files import FileSelection, build_load_request
 from dray.deploy.images.build_command import order_builds_by_dependency
 from dray.deploy.images.image_pins import pin_images
 from dray.deploy.images.image_transfer import send_images
 from dray.deploy.images.prepull import prepull_images
 from dray.deploy.local_files import resolve_local_mounts
-from dray.deploy.notes import hide_values, list_backup_notes, list_replication_notes
+from dray.deploy.notes import (
+    describe_not_rerun,
+    hide_values,
+    list_backup_notes,
+    list_lifecycle_notes,
+    list_replication_notes,
+)
 from dray.deploy.options import DeployOptions
 from dray.deploy.overwritten import warn_about_overwritten_changes, warn_if_changed_by_others
+from dray.deploy.recreation import (
+    force_replacement,
+    keep_deployed_services,
+    list_stale_file_warnings,
+    omit_files_of_others,
+)
 from dray.deploy.removed import retry_after_removal
+from dray.deploy.rollout.exits import has_ended
 from dray.deploy.source import build_source, describe_source_change
 from dray.deploy.volume_checks import check_existing_compose_volumes, check_protection
-from dray.errors import DrayError, InvalidCompose, NotFound, UsageError
+from dray.errors import DrayError, FailedPrecondition, InvalidCompose, NotFound, UsageError
 from dray.files import DiskFiles
 from dray.images import registry_of
-from dray.model import ProjectSpec, ServiceModeKind
+from dray.model import ProjectSpec, ServiceModeKind, ServiceSpec
 from dray.names import pre_start_name
 from dray.views import ApplyProjectResponse, ChangeKind, ServiceChange
 
@@ -67,7 +82,7 @@ class Deployment:
         self._read_at_s = time.monotonic()
         files, sources = DiskFiles(), SecretSources.for_deployment(environment)
         request = build_load_request(selection, environment, os.getcwd(), files, sources)
-        request = dataclasses.replace(request, services=tuple(options.services))
+        request = dataclasses.replace(request, services=tuple(options.services), is_partial=True)
         loaded = load(request, files, sources)
         if isinstance(loaded, Rejected):
             raise _build_compose_error(loaded.problems)
@@ -76,13 +91,24 @@ class Deployment:
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
         for problem in loaded.ignored:
-            output.warn(f"ignored: {problem}")
+            if not problem.path.endswith((".attach", ".develop")):  # some flags read them
+                output.warn(f"ignored: {problem}")
+        self._declared_builds = loaded.builds
         self.loaded = loaded
         self.directory = request.project_directory or os.path.dirname(request.files[0])
         self._source = build_source(request, files)
-        self._services_in_file = frozenset(service.name for service in loaded.project.services)
         self._selected_services = frozenset(
             service.name for service in _select_services(options, loaded).project.services
+        )
+        named = self._selected_services
+        if options.services:
+            alone = select_services(loaded.project, options.services, with_dependencies=False)
+            named = frozenset(service.name for service in alone.services)
+        self._recreated = set(named if options.force_recreate else ())
+        self._recreated.update(self._selected_services - named if options.recreate_deps else ())
+        self._recreates_all = options.force_recreate and self._recreated == self._selected_services
+        self._removes_orphans = options.remove_orphans or is_enabled(
+            loaded.compose_variables, "COMPOSE_REMOVE_ORPHANS"
         )
         self._deployed: ProjectSpec | None = None
         self._built_images: dict[str, LocalImage] = {}  # by reference
@@ -109,39 +135,69 @@ class Deployment:
             self._deployed,
             self.directory,
             self._selected_services,
-            is_recreated=self._options.force_recreate,
+            is_recreated=self._recreates_all,
         )
         if loaded.refusals:
             raise _build_compose_error(loaded.refusals)
         self.loaded = _select_services(self._options, loaded)
+        deployed = {service.name for service in self._deployed.services} if self._deployed else ()
+        for warning in await asyncio.to_thread(
+            list_container_warnings, self.loaded, deployed, self._environment
+        ):
+            self._output.warn(f"warning: {warning}")
         return describe_source_change(name, old_source, self._source)
+
+    @property
+    def has_pre_stop(self) -> bool:
+        """Whether a deployed service has a `pre_stop` hook; known after `prepare`."""
+        services = self._deployed.services if self._deployed else ()
+        return any(service.task.container.pre_stop for service in services)
+
+    @property
+    def is_first(self) -> bool:
+        """Whether the project was not deployed before; known after `prepare`."""
+        return self._deployed is None
 
     def build_images(self) -> None:
         """Build and push the images that are missing or asked for; blocks."""
-        if self.loaded.builds:
-            from dray.deploy.images.building import build_images
+        if not self._declared_builds:
+            return
+        from dray.deploy.images.building import build_images, use_shared_images
 
+        if self.loaded.builds:
             self.loaded, self._built_images = build_images(
                 self._options, self._output, self.loaded, self._environment, self._deployed
             )
+        self.loaded, shared = use_shared_images(
+            self._options, self.loaded, self._declared_builds, self._deployed
+        )
+        self._built_images |= shared
 
-    async def apply(self, client: Client, *, expects_proxies: bool = False) -> ApplyProjectResponse:
+    async def apply(
+        self, client: Client, *, expects_proxies: bool = False, rerun: Collection[str] = ()
+    ) -> ApplyProjectResponse:
         """Get the images to the nodes and apply the project, without waiting for its tasks.
 
         Args:
             expects_proxies: The caller enables ingress afterwards, so its absence is no problem.
+            rerun: Services that have exited, and run again even if they are unchanged.
         """
         output, name = self._output, self.loaded.project.name
         await _warn_about_unresolved_hosts(client, output, self.loaded, expects_proxies)
+        others = self._list_other_services()
         try:
+            await self._choose_replacements(client, others, rerun)
             response = await self._send_project(client)
         except DrayError as error:
             add_source_position(error, self.loaded)
             raise
         read_ago_s = time.monotonic() - self._read_at_s
-        for warning in response.header.warnings:
+        stale = list_stale_file_warnings(name, others, response.services)
+        for warning in (*response.header.warnings, *stale):
             output.warn(f"warning: {warning}")
-        changes = _warn_about_orphans(output, name, response.services, self._services_in_file)
+        is_silent = is_enabled(self.loaded.compose_variables, "COMPOSE_IGNORE_ORPHANS")
+        orphans = () if is_silent else self.loaded.list_orphans(self._deployed)
+        changes = _warn_about_orphans(output, name, response.services, orphans)
         if is_confidential := self.loaded.has_encrypted_variables:
             changes = list(map(hide_values, changes))
         kept = {change.service for change in response.services if change.kind is ChangeKind.KEPT}
@@ -152,6 +208,8 @@ class Deployment:
         for note in list_replication_notes(
             self._deployed, self.loaded.project, is_confidential=is_confidential
         ):
+            output.warn(note)
+        for note in list_lifecycle_notes(self._deployed, self.loaded.project, self.loaded.config):
             output.warn(note)
         if not self._options.dry_run:
             await warn_about_overwritten_changes(
@@ -169,18 +227,52 @@ class Deployment:
             is_confidential=self.loaded.has_encrypted_variables,
         )
 
+    async def note_exited_containers(
+        self, client: Client, changes: Sequence[ServiceChange]
+    ) -> None:
+        """Name the services whose exited containers stay: Compose would run them again."""
+        project, kinds = self.loaded.project.name, (ChangeKind.UNCHANGED, ChangeKind.UPDATED)
+        declared: Any = self.loaded.config["services"]  # no `pre_start` steps
+        kept = {change.service for change in changes if change.kind in kinds} & set(declared)
+        with contextlib.suppress(DrayError):  # the write succeeded; the note is optional
+            tasks = (await client.list_tasks(project)).tasks if kept else ()
+            if names := kept & {task.slot.service for task in tasks if has_ended(task)}:
+                self._output.warn(describe_not_rerun(project, names))
+
     async def warn_if_unprotected(self, client: Client, *, wait: bool) -> None:
         """Warn of volumes that lack the replicas or the failover that the files ask for."""
         for warning in await check_protection(client, self.loaded.project, wait=wait):
             self._output.warn(f"warning: {warning}")
 
-    async def _send_project(self, client: Client) -> ApplyProjectResponse:
+    def _list_other_services(self) -> list[ServiceSpec]:
+        """Return the deployed services that this deployment leaves alone."""
+        removed = self.loaded.list_orphans(self._deployed) if self._removes_orphans else ()
+        affected = self._selected_services.union(removed)
+        deployed = self._deployed.services if self._deployed else ()
+        return [service for service in deployed if service.name not in affected]
+
+    async def _choose_replacements(
+        self, client: Client, others: Sequence[ServiceSpec], rerun: Collection[str]
+    ) -> None:
+        """Adjust the project to the options that keep or replace containers."""
+        if self._deployed is None:
+            return
+        project = omit_files_of_others(self.loaded.project, others)
+        if self._options.no_recreate:
+            project = await _keep_containers(client, project)
+        if not self._recreates_all:
+            project = force_replacement(project, self._deployed, {*self._recreated, *rerun})
+        self.loaded = dataclasses.replace(self.loaded, project=project)
+
+    async def _send_images(self, client: Client) -> tuple[ProjectSpec, Mapping[str, bytes]]:
+        """Get the images to the nodes; return the project with their pins, and the logins."""
         options, output, project = self._options, self._output, self.loaded.project
         registries = {registry_of(spec.task.container.image.reference) for spec in project.services}
         credentials = await asyncio.to_thread(
             read_registry_credentials, registries, self._environment, output.warn
         )
-        project = await pin_images(client, project, credentials, output.warn, pull=options.pull)
+        pull = "missing" if options.no_recreate else options.pull
+        project = await pin_images(client, project, credentials, output.warn, pull=pull)
         if not options.dry_run:  # these fail before anything is changed
             await check_existing_compose_volumes(client, project)
             if self._built_images:
@@ -196,6 +288,13 @@ class Deployment:
             is_hurried = options.timeout_s < DeployOptions().timeout_s
             timeout_s = options.timeout_s if is_hurried else None
             await prepull_images(client, output, project, credentials, timeout_s)
+        return project, credentials
+
+    async def _send_project(self, client: Client) -> ApplyProjectResponse:
+        options, output = self._options, self._output
+        project, credentials = await self._send_images(client)
+        orphans = self.loaded.list_orphans(self._deployed)
+        is_whole = {spec.name for spec in project.services} >= self.loaded.declared_services
         return await retry_after_removal(
             client,
             output,
@@ -203,14 +302,35 @@ class Deployment:
             options.timeout_s,
             lambda: client.apply_project(
                 project,
-                Write(dry_run=options.dry_run),
-                remove_absent_services=options.remove_orphans,
-                force_replace=options.force_recreate,
+                Write(dry_run=options.dry_run, stop_grace_s=options.stop_grace_s),
+                remove_absent_services=self._removes_orphans and is_whole,
+                removed=[f"services.{name}" for name in orphans if self._removes_orphans],
+                force_replace=self._recreates_all,
                 registry_credentials=credentials,
                 source=self._source,
-                orphans=self.loaded.list_orphans(self._deployed),
+                orphans=orphans,
             ),
         )
+
+
+async def _keep_containers(client: Client, project: ProjectSpec) -> ProjectSpec:
+    """Return the project for `--no-recreate`; refuse it if it still replaces a running task."""
+    project = keep_deployed_services(
+        project, (await client.get_project(project.name)).spec or project
+    )
+    plan = await client.apply_project(project, Write(dry_run=True))
+    tasks = (await client.list_tasks(project.name)).tasks
+    active = {task.slot.service for task in tasks if not has_ended(task)}
+    for change in plan.services:
+        if change.kind is ChangeKind.REPLACED and change.service in active:
+            cause = (
+                f"{change.changes[0].path} has changed" if change.changes else "its update failed"
+            )
+            raise FailedPrecondition(
+                f"--no-recreate cannot keep the containers of {change.service}: {cause}",
+                hint="omit the flag, or name other services with --no-deps",
+            )
+    return project
 
 
 def _build_compose_error(problems: Sequence[Problem]) -> InvalidCompose:
@@ -248,16 +368,16 @@ def _source_position_prefix(loaded: Loaded, field: str) -> str:
 
 
 def _warn_about_orphans(
-    output: DeployOutput, project: str, changes: Sequence[ServiceChange], in_file: Collection[str]
+    output: DeployOutput, project: str, changes: Sequence[ServiceChange], orphans: Collection[str]
 ) -> list[ServiceChange]:
     """Warn of services that the file lacks; return the changes without unselected services."""
     kept = [change for change in changes if change.kind is ChangeKind.KEPT]
-    if orphans := [change.service for change in kept if change.service not in in_file]:
+    if names := [change.service for change in kept if change.service in orphans]:
         output.warn(
             f"warning: project {project} still has services that the file does not have: "
-            f"{', '.join(orphans)}; they keep running (remove them with --remove-orphans)"
+            f"{', '.join(names)}; they keep running (remove them with --remove-orphans)"
         )
-    return [change for change in changes if change not in kept or change.service not in in_file]
+    return [change for change in changes if change not in kept or change.service in orphans]
 
 
 async def _warn_about_unresolved_hosts(

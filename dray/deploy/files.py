@@ -12,10 +12,11 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.compose import FileSystem, LoadRequest, SecretResolver
+from dray.compose import FileSystem, LoadRequest, Problem, SecretResolver
 from dray.compose.parse.dotenv import ENV_FILE_BYTES_MAX, EnvFileError, parse_env_file
+from dray.compose.variables import PROCESS_VARIABLES
 from dray.errors import UsageError
-from dray.files import STANDARD_INPUT
+from dray.files import STANDARD_INPUT, DiskFiles
 from dray.model import string_map
 
 DEFAULT_FILE_NAMES: Final = (
@@ -69,11 +70,13 @@ def build_load_request(
         if (path := entry.strip())
     ]
     paths: list[str] = list(selection.files or ())
+    applied_variables = PROCESS_VARIABLES.intersection(environment)
+    warnings: list[Problem] = []
     if not paths:
         base = directory or folder
         environment = _with_env_files(env_files, environment, folder, base, files, resolver)
         paths = _parse_compose_file_variable(environment) or _find_default_files_upwards(
-            base, files.exists
+            base, files.exists, warnings
         )
         if not paths:
             raise UsageError(
@@ -81,11 +84,16 @@ def build_load_request(
                 hint="name a Compose file with -f",
             )
     if "-" in paths or paths[0].startswith(PIPE_PATH_PREFIXES):
+        if not directory:
+            warnings += _check_piped_directory(paths, folder)
         paths = [STANDARD_INPUT if path == "-" else path for path in paths]
         directory = directory or folder
     profiles = selection.profiles or [
         name.strip() for name in environment.get("COMPOSE_PROFILES", "").split(",")
     ]
+    entered = environment.get("PWD", "") if isinstance(files, DiskFiles) else ""
+    base = directory or os.path.dirname(_make_absolute_path(folder, paths[0]))
+    is_linked = os.path.islink(entered) and os.path.realpath(entered) == base
     return LoadRequest(
         files=tuple(_make_absolute_path(folder, path) for path in paths),
         project_name=selection.project_name or environment.get("COMPOSE_PROJECT_NAME") or None,
@@ -96,7 +104,19 @@ def build_load_request(
         if env_files
         else None,
         allow_ignored=selection.allow_ignored,
+        applied_variables=applied_variables,
+        warnings=tuple(warnings),
+        directory_link=entered if is_linked else "",
     )
+
+
+def _check_piped_directory(paths: Sequence[str], directory: str) -> list[Problem]:
+    """Warn if Compose would choose another project directory: that of the first real file."""
+    first = _make_absolute_path(directory, next((path for path in paths if path != "-"), "-"))
+    if first.startswith(PIPE_PATH_PREFIXES) or os.path.dirname(first) == directory:
+        return []
+    message = f"with `-f -` the project directory is {directory}, not that of {first}"
+    return [Problem(None, "", message, "choose one with --project-directory")]
 
 
 def _with_env_files(
@@ -127,11 +147,13 @@ def _parse_compose_file_variable(environment: Mapping[str, str]) -> list[str]:
     return [path for path in environment.get("COMPOSE_FILE", "").split(separator) if path]
 
 
-def _find_default_files_upwards(directory: str, exists: Callable[[str], bool]) -> list[str]:
+def _find_default_files_upwards(
+    directory: str, exists: Callable[[str], bool], warnings: list[Problem]
+) -> list[str]:
     while True:
-        base = _find_first_existing_file(directory, DEFAULT_FILE_NAMES, exists)
+        base = _find_first_existing_file(directory, DEFAULT_FILE_NAMES, exists, warnings)
         if base:
-            override = _find_first_existing_file(directory, _OVERRIDE_FILE_NAMES, exists)
+            override = _find_first_existing_file(directory, _OVERRIDE_FILE_NAMES, exists, warnings)
             return [base, override] if override else [base]
         parent = os.path.dirname(directory)
         if parent == directory:
@@ -140,10 +162,13 @@ def _find_default_files_upwards(directory: str, exists: Callable[[str], bool]) -
 
 
 def _find_first_existing_file(
-    directory: str, names: tuple[str, ...], exists: Callable[[str], bool]
+    directory: str, names: tuple[str, ...], exists: Callable[[str], bool], warnings: list[Problem]
 ) -> str:
-    paths = (os.path.join(directory, name) for name in names)
-    return next((path for path in paths if exists(path)), "")
+    existing = [name for name in names if exists(os.path.join(directory, name))]
+    if len(existing) > 1:
+        message = f"{existing[0]} is used, and not {' or '.join(existing[1:])} beside it"
+        warnings.append(Problem(None, "", message, "keep one, or name the files with -f"))
+    return os.path.join(directory, existing[0]) if existing else ""
 
 
 def _make_absolute_path(directory: str, path: str) -> str:

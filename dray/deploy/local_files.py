@@ -158,15 +158,21 @@ async def resolve_local_mounts(
     mounts = (mount for service in project.services for mount in service.task.container.mounts)
     if not await asyncio.to_thread(any, map(files.is_local_bind_mount, mounts)):
         return loaded
+    cluster = await fetch_cluster_facts(client, deployed)
+    return await asyncio.to_thread(
+        _apply_mount_plan, output, loaded, files, cluster, services, is_recreated=is_recreated
+    )
+
+
+async def fetch_cluster_facts(client: Client, deployed: ProjectSpec | None) -> ClusterFacts:
+    """Return what decides whether the caller's containers can mount this host's paths."""
     is_direct = all(is_loopback(address.host) for address in client.channels.hosts)
     nodes = (await client.list_nodes()).nodes
     cluster = await asyncio.to_thread(_read_cluster_facts, nodes, deployed, is_direct=is_direct)
     if (cluster.is_only_this_host or cluster.local_node_identifiers) and await _is_tenant(client):
         # It may not mount this host's paths, so its files are copied as from any other computer.
         cluster = dataclasses.replace(cluster, is_only_this_host=False, local_node_identifiers=())
-    return await asyncio.to_thread(
-        _apply_mount_plan, output, loaded, files, cluster, services, is_recreated=is_recreated
-    )
+    return cluster
 
 
 async def _is_tenant(client: Client) -> bool:

@@ -1,22 +1,32 @@
-"""Reports what a deployment changes about backups and replication. Pure.
+"""Reports what a deployment changes about backups, replication and restarts. Pure.
 
 Values that may come from an encrypted env file are hidden.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from dray.compose.changes.diff import diff_backups, diff_replication
 from dray.compose.checks.backups import find_source_problem, merge_backups, normalize_volume
 from dray.compose.checks.databases import find_database_mounts
-from dray.model import GLOBAL_KINDS, JOB_KINDS, BackupPolicy, MountKind, ProjectSpec
+from dray.model import (
+    GLOBAL_KINDS,
+    JOB_KINDS,
+    BackupPolicy,
+    MountKind,
+    ProjectSpec,
+    RestartCondition,
+    ServiceSpec,
+)
 from dray.views import ServiceChange, SpecChange
+from dray.views.text import join_truncated
 
 # A variable can be used anywhere, and its earlier value is unknown, so only these stay visible.
 _VISIBLE_PATHS: Final = ("image", "deploy.replicas", "deploy.resources", "secrets", "configs")
+_NAMES_SHOWN_MAX: Final = 5
 _HIDDEN: Final = "(hidden)"
 
 
@@ -104,6 +114,61 @@ def list_replication_notes(
                 "`dray volume ls` shows the progress"
             )
     return notes
+
+
+def list_lifecycle_notes(
+    deployed: ProjectSpec | None, project: ProjectSpec, config: Mapping[str, Any]
+) -> list[str]:
+    """Return the lines about new services that restart or stop unlike in `docker compose`."""
+    known = {service.name for service in deployed.services} if deployed else set()
+    new = [service for service in project.services if service.name not in known]
+    recreated = [
+        service.name
+        for service in new
+        if service.task.restart.condition is not RestartCondition.NONE
+        if service.mode.kind not in JOB_KINDS and not service.task.container.security.read_only
+    ]
+    restarting = [service.name for service in new if has_implied_restart(service, config)]
+    hooked = [service.name for service in new if service.task.container.pre_stop]
+    jobs = {  # those that only `service_completed_successfully` has made jobs
+        service.name: service.task.restart
+        for service in new
+        if service.mode.kind in JOB_KINDS and not service.dray.schedule
+        if (written := config["services"].get(service.name))
+        if not (written.get("deploy") or {}).get("mode")
+    }
+    retried = [
+        name
+        for name, policy in jobs.items()
+        if policy.always_restarts(is_success=False) and not config["services"][name].get("restart")
+    ]
+    notes = {
+        "these services are jobs, whose containers are removed when they end": list(jobs),
+        'without `restart: "no"`, these jobs are retried until they succeed': retried,
+        "with `deploy:` in the file, these services always restart, as in Swarm": restarting,
+        "only files in volumes are kept when these restart after a crash or a reboot": recreated,
+        "pre_stop also runs when these services are updated, moved or scaled down": hooked,
+    }
+    return [
+        f"note: {text}: {join_truncated(names, _NAMES_SHOWN_MAX)}"
+        for text, names in notes.items()
+        if names
+    ]
+
+
+def has_implied_restart(service: ServiceSpec, config: Mapping[str, Any]) -> bool:
+    """Return whether a service always restarts although its file sets no restart policy."""
+    written = config["services"].get(service.name, {})
+    policy = (written.get("deploy") or {}).get("restart_policy") or {}
+    is_set = written.get("restart") or policy.get("condition")
+    return service.task.restart.condition is RestartCondition.ANY and not is_set
+
+
+def describe_not_rerun(project: str, names: Collection[str]) -> str:
+    """Return the note about services with exited containers, which Compose would start again."""
+    shown = join_truncated(sorted(names), _NAMES_SHOWN_MAX)
+    command = f"dray restart {project}/{min(names)}"
+    return f"note: exited earlier and not run again: {shown}; `{command}` does that"
 
 
 def hide_values(change: ServiceChange) -> ServiceChange:

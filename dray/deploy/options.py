@@ -23,13 +23,16 @@ class DeployOptions:
     remove_orphans: bool = False
     force_recreate: bool = False
     timeout_s: float = 300.0
+    recreate_deps: bool = False
+    no_recreate: bool = False
+    quiet_build: bool = False
+    stop_grace_s: float | None = None
 
     def __post_init__(self) -> None:
         """Refuse options that contradict each other."""
-        if self.services and self.remove_orphans:
+        if self.no_recreate and (self.force_recreate or self.recreate_deps):
             raise UsageError(
-                "--remove-orphans needs the whole file: name no services",
-                hint="use only one of the two",
+                "--no-recreate cannot be combined with --force-recreate or --always-recreate-deps"
             )
         if self.pull not in ("", "always", "missing"):
             raise UsageError(f"pull is `always` or `missing`, not `{self.pull}`")

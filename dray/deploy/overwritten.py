@@ -11,6 +11,7 @@ import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from dray.compose.changes.diff import RESTART_PATH
 from dray.deploy.notes import hide_values
 from dray.errors import DrayError, NotFound
 from dray.views import ChangeKind, ServiceChange
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
 SERVICES_CHECKED_MAX: Final = 50  # each takes a call, and nobody reads more
 _MODIFYING_CHANGE_KINDS: Final = (ChangeKind.REPLACED, ChangeKind.UPDATED)
 _NOT_APPLIED_CHANGE_KINDS: Final = (ChangeKind.REMOVED, ChangeKind.KEPT)
-_RESTART_DIFF_PATH: Final = "x-dray restart"  # the same file, with new tasks
 
 
 async def warn_about_overwritten_changes(
@@ -121,6 +121,6 @@ async def _fetch_diff_lines(
         reply = await client.diff_revisions(project, service, before or after - 1, after)
     except NotFound:  # its first one, or the one before is no longer kept
         return []
-    changes = tuple(change for change in reply.changes if change.path != _RESTART_DIFF_PATH)
+    changes = tuple(change for change in reply.changes if change.path != RESTART_PATH)
     update = ServiceChange(service, ChangeKind.UPDATED, changes=changes)
     return change_lines(project, [hide_values(update) if is_confidential else update])[1:]

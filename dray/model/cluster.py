@@ -171,6 +171,8 @@ class ServiceRecord:
             empty: those of `by`.
         git_commit: The commit that a sync deployed it from; empty: no sync created it.
         confinement: None: its project was not a tenant's when it was made.
+        stopped_replicas: The replicas that it had before `dray stop`; 0: not stopped that way.
+        stays_stopped: `dray scale` or its file set it to 0, so `dray start` starts it only by name.
     """
 
     project: str
@@ -186,6 +188,8 @@ class ServiceRecord:
     socket_users: tuple[SocketUser, ...] = ()
     git_commit: str = ""
     confinement: Confinement | None = None
+    stopped_replicas: int = 0
+    stays_stopped: bool = False
 
     @property
     def has_project_image(self) -> bool:
@@ -223,6 +227,7 @@ class ServiceRecord:
             on_unhealthy=spec.dray.unhealthy_action,
             unavailable_max=spec.dray.unavailable_max,
             has_ingress=bool(spec.dray.ingress),
+            is_attached=spec.dray.run is not None and spec.dray.run.is_attached,
         )
 
 

@@ -36,7 +36,7 @@ class Endpoint:
         draining: Still running, takes no new connections.
         ports: Its ports.
         networks: Full names of the Compose networks that it is on, sorted.
-        aliases: (network, alias) pairs, sorted.
+        aliases: (network, alias) pairs, sorted. Those without a network are internal to DNS.
         share: Percent of the service's traffic for all endpoints with a share together; None: it is
             one of those that get the rest.
     """

@@ -254,12 +254,16 @@ class JobRun:
         number: The number of the run, from 1; it grows with each run of the job.
         due_unix_s: The scheduled time that it runs for; 0: it was started manually.
         stopped: Why it is being stopped early; empty: it is not.
+        is_attached: Its container starts once a client has attached.
+        is_standalone: Its service was not deployed when it was created.
     """
 
     job: str
     number: int
     due_unix_s: float = 0.0
     stopped: str = ""
+    is_attached: bool = False
+    is_standalone: bool = False
 
 
 @dataclass(frozen=True, slots=True)

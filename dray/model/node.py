@@ -175,6 +175,11 @@ class NodeInfo:
         """Whether it splits traffic between revisions; older releases cannot."""
         return self.wire_minor >= 7
 
+    @property
+    def knows_attach(self) -> bool:
+        """Whether it waits for the client of a run; older releases start it without its input."""
+        return self.wire_minor >= 15
+
 
 @dataclass(frozen=True, slots=True)
 class NodeRecord:

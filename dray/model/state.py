@@ -101,6 +101,7 @@ class TaskSpecEntry:
         on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
         unavailable_max: Unhealthy replicas that restart at a time; None or 0: one.
         has_ingress: The cluster's proxies send it requests.
+        is_attached: Its container starts once a client has attached.
     """
 
     service: ServiceKey
@@ -119,6 +120,7 @@ class TaskSpecEntry:
     on_unhealthy: UnhealthyAction | None = None
     unavailable_max: int | None = None
     has_ingress: bool = False
+    is_attached: bool = False
 
     @property
     def has_project_image(self) -> bool:

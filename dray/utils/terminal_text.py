@@ -34,8 +34,9 @@ def escape_line(text: str) -> str:
 
 
 class _EscapingStream:
-    def __init__(self, stream: TextIO) -> None:
+    def __init__(self, stream: TextIO, progress: str) -> None:
         self.raw_stream = stream
+        self.progress = progress
 
     def write(self, text: str) -> int:
         self.raw_stream.write(escape_controls(text))
@@ -48,11 +49,25 @@ class _EscapingStream:
         return getattr(self.raw_stream, name)
 
 
-def escape_stream(stream: TextIO) -> TextIO:
-    """Return a stream that escapes control characters; a pipe may lead to a terminal too."""
-    return cast("TextIO", _EscapingStream(get_raw_stream(stream)))
+def escape_stream(stream: TextIO, progress: str = "auto") -> TextIO:
+    """Return a stream that escapes control characters; a pipe may lead to a terminal too.
+
+    Args:
+        progress: "plain" or "quiet" limits the progress displays that write to the stream.
+    """
+    return cast("TextIO", _EscapingStream(get_raw_stream(stream), progress))
 
 
 def get_raw_stream(stream: TextIO) -> TextIO:
     """Return the stream behind one that escapes, and any other stream as it is."""
     return getattr(stream, "raw_stream", stream)
+
+
+def can_redraw(stream: TextIO) -> bool:
+    """Return whether progress is redrawn in place on a stream."""
+    return stream.isatty() and getattr(stream, "progress", "") not in ("plain", "quiet")
+
+
+def hides_progress(stream: TextIO) -> bool:
+    """Return whether the user wants no progress on a stream."""
+    return getattr(stream, "progress", "") == "quiet"

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dray.model import ServiceSpec
+from dray.model.values import StringMap
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = ["Job", "ListJobsResponse", "Run", "RunOptions", "RunServiceResponse", "StopRunResponse"]
@@ -23,6 +25,17 @@ class RunOptions:
         working_dir: Directory to run it in.
         without_dependencies: Start without waiting for the service's dependencies.
         name: A name of its own in DNS.
+        attach: Run one container, and start it once the caller has attached: see
+            `ExecStart.attach`. This and the fields below came with wire_minor 15; check it first,
+            since older schedulers ignore them.
+        tty: Give it a terminal. Without `attach`, false keeps the service's setting.
+        stdin: Keep its standard input open. Without `attach`, false keeps the service's setting.
+        spec: The service to run, in place of the deployed one, which stays unchanged and need not
+            exist. It is checked like a deployment. The project must have its networks, volumes,
+            configs and secrets.
+        with_ports: Publish the service's ports.
+        with_aliases: Be found under the service's name and aliases.
+        labels: Further labels of the container.
     """
 
     command: tuple[str, ...] = ()
@@ -32,6 +45,13 @@ class RunOptions:
     working_dir: str = ""
     without_dependencies: bool = False
     name: str = ""
+    attach: bool = False
+    tty: bool = False
+    stdin: bool = False
+    spec: ServiceSpec | None = None
+    with_ports: bool = False
+    with_aliases: bool = False
+    labels: StringMap = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -190,7 +190,7 @@ class ExecStart:
 
     Attributes:
         target: The container.
-        command: The command and its arguments; not empty.
+        command: The command and its arguments; empty only with `attach`.
         user: User that runs it; empty: the container's.
         working_dir: Directory to run it in; empty: the container's.
         environment: Further variables as NAME=value.
@@ -198,6 +198,10 @@ class ExecStart:
         stdin: Standard input will be sent.
         privileged: All privileges.
         size: Size of the terminal to begin with; None: 80 × 24.
+        attach: Run no command, but connect to the container of an attached run, which then starts.
+            Its attempt must be STARTING. Only `target.task_id` and `size` count. The caller ends
+            the call after the exit code; ending it before `stdin_end` kills the container. Since
+            wire_minor 15.
     """
 
     target: TaskTarget
@@ -209,6 +213,7 @@ class ExecStart:
     stdin: bool = False
     privileged: bool = False
     size: TerminalSize | None = None
+    attach: bool = False
 
 
 @dataclass(frozen=True, slots=True)

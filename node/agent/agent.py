@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
+from platform import machine
 from typing import Final, TypeVar
 
 from dray.clock import Clock
@@ -44,6 +45,7 @@ from dray.node.agent.core.assignment import (
 from dray.node.agent.core.container_request import AttemptSpec, make_placeholder_attempt
 from dray.node.agent.core.published_endpoints import (
     build_service_facts,
+    describe_node,
     has_endpoint,
     is_restarting_soon,
     list_zone_preferences,
@@ -943,8 +945,9 @@ class Agent:
         if self.assigned is self._published_assignment and serving == self._published_states:
             return
         self._published_assignment, self._published_states = self.assigned, serving
+        node = describe_node(self._settings.node_id, self._settings.node_name, machine())
         facts = build_service_facts(
-            self.assigned, serving, self._settings.address, self._departed.values()
+            self.assigned, serving, self._settings.address, self._departed.values(), node
         )
         discovery = self._parts.discovery
         preferences = list_zone_preferences(self.assigned)

@@ -19,11 +19,12 @@ from dray.node.agent.core.identity import Identity, NodeConfig
 from dray.node.agent.tasks.contents import Content
 from dray.node.daemon.host import Host, make_agent, make_host_monitor, make_node_info
 from dray.node.dns.core.config import ServerConfig
-from dray.node.dns.core.resolv_conf import DNS_PORT, render_container_resolv_conf
+from dray.node.dns.core.resolv_conf import DNS_PORT, parse_resolv_conf, render_container_resolv_conf
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.debounce import DebouncedViewSource
 from dray.node.dns.handover import HandoverPaths
-from dray.node.dns.service import NodeDns
+from dray.node.dns.host_file import read_resolv_conf
+from dray.node.dns.service import RESOLV_CONF, NodeDns
 from dray.node.fence.fence import Fence
 from dray.node.gossip.core.config import NodeIdentity
 from dray.node.gossip.core.interface import GossipAddress
@@ -279,9 +280,12 @@ class Node:
 
 def _build_resolv_conf(task: TaskAssignment, template: TaskTemplate, server: str) -> str:
     container = template.container
+    host = parse_resolv_conf(read_resolv_conf(RESOLV_CONF))
     return render_container_resolv_conf(
         (server,),
         task.slot.project,
+        machine_search=host.search,
+        machine_options=host.options,
         dns=container.dns,
         dns_search=container.dns_search,
         dns_opt=container.dns_opt,

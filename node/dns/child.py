@@ -33,6 +33,7 @@ from dray.node.dns.core.feed import ServiceUpdate, ViewReplica
 from dray.node.dns.core.resolv_conf import parse_resolv_conf, select_upstreams
 from dray.node.dns.frames import Kind, encode_frame, read_frame
 from dray.node.dns.handover import HandoverPaths, HandoverSocket, send_handover
+from dray.node.dns.host_file import read_resolv_conf
 from dray.node.dns.nameserver import DnsServer, yield_to_queries
 from dray.node.dns.sockets import BoundSockets
 from dray.node.system.signals import wait_at_most
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
     from dray.views import DnsQuery
 
 
-RESOLV_CONF_BYTES_MAX: Final = 65_536
 ORPHAN_POLL_INTERVAL_S: Final = 1.0  # between checks for a successor and for remaining clients
 RESOLV_CONF_POLL_INTERVAL_S: Final = 2  # how soon a changed list of name servers is noticed
 CONTROL_READ_BUFFER_BYTES: Final = 2**20  # of messages read ahead
@@ -209,7 +209,7 @@ class _ServerProcess:
             )
             if new_fingerprint != fingerprint or text is None:
                 fingerprint = new_fingerprint
-                new_text = await asyncio.to_thread(_read_resolv_conf, self._resolv_conf_path)
+                new_text = await asyncio.to_thread(read_resolv_conf, self._resolv_conf_path)
                 if new_text != text and self._server.forwarder is not None:
                     text = new_text
                     own_addresses = (*self._config.listen, *self._server.listen_addresses())
@@ -281,15 +281,6 @@ def _fingerprint_file(path: Path) -> tuple[int, ...]:
     except OSError:
         return ()
     return status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size
-
-
-def _read_resolv_conf(path: Path) -> str:
-    """Return the start of the file. A missing file reads as empty, as in C libraries."""
-    try:
-        with path.open("rb") as file:
-            return file.read(RESOLV_CONF_BYTES_MAX).decode("utf-8", "replace")
-    except OSError:
-        return ""
 
 
 def _has_entries(directory: Path) -> bool:

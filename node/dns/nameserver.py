@@ -18,6 +18,7 @@ import random
 import socket
 from collections import Counter, deque
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from dray.addresses import HostPort
@@ -98,6 +99,7 @@ class DnsServer:
         self._rate_limiter = ClientRateLimiter(rate_per_s=config.rates[0], burst=config.rates[1])
         self._client_cidrs = [ipaddress.ip_network(text) for text in config.client_ranges if text]
         self._configured_clients: dict[str, DnsClient] = {}
+        self._replica_clients: dict[str, DnsClient] = {}
         self._clients_by_address: dict[str, DnsClient] = {}
         self._response_tables: dict[str, ResponseTable] = {}
         self._response_tables_by_packed_ip: dict[bytes, ResponseTable] = {}
@@ -155,7 +157,15 @@ class DnsServer:
         its links.
         """
         assert len(clients) <= CLIENTS_MAX, f"more than {CLIENTS_MAX} clients"
-        self._configured_clients = dict(clients)
+        self._replica_clients = {
+            address: asker for address, asker in clients.items() if asker.replica
+        }
+        # The replicas of a service share all cached responses but those for their own names.
+        interned: dict[DnsClient, DnsClient] = {}
+        self._configured_clients = {}
+        for address, asker in clients.items():
+            shared = replace(asker, replica=None)
+            self._configured_clients[address] = interned.setdefault(shared, shared)
         self._refresh_clients()
 
     def set_upstreams(self, servers: tuple[HostPort, ...]) -> None:
@@ -238,7 +248,7 @@ class DnsServer:
         }
         # Keyed by id(): hundreds of containers share few identities, and hashing those is slow.
         askers = {id(asker): asker for asker in self._clients_by_address.values()}
-        self._cache.retain_clients(askers.values())
+        self._cache.retain_clients((*askers.values(), *self._replica_clients.values()))
         ready = {
             identity: self._cache.get_response_table(asker) for identity, asker in askers.items()
         }
@@ -398,6 +408,12 @@ class DnsServer:
             client: Address of who sent it.
             size_bytes_max: Largest answer; None: as the query says (UDP).
         """
+        replica = self._replica_clients.get(client)
+        if replica is not None and size_bytes_max is None:
+            variants = self._cache.get_response_table(replica).get(data[2:])
+            if variants is not None:
+                self.counts.ready += 1
+                return data[:2] + next(variants)
         query = parse_query(data)
         if isinstance(query, MalformedQuery):
             self.counts.malformed += 1
@@ -416,7 +432,7 @@ class DnsServer:
             self.counts.limited += 1
             return None
         limit = size_bytes_max or max_udp_response_bytes(query)
-        result = resolve(query, self.zone, asker, self.rng, limit)
+        result = resolve(query, self.zone, replica or asker, self.rng, limit)
         if isinstance(result, ForwardDecision):
             self.counts.forwarded += 1
             assert self.forwarder is not None, "queries are read while it runs"
@@ -431,7 +447,9 @@ class DnsServer:
             if asker is UNKNOWN_CLIENT and strip_zone_suffix(query.labels) is not None:
                 return build_error_response(query, RCode.SERVFAIL, limit).variants[0]
         if size_bytes_max is None and client in self._response_tables:
-            self._cache.put(asker, data[2:], result)
+            self._cache.put(
+                replica if replica and result.is_per_replica else asker, data[2:], result
+            )
         return result.variants[0]
 
 

@@ -40,7 +40,7 @@ from dray.node.system.files import make_directory, read_file
 from dray.utils.atomic_files import write_file
 
 ResolvConfRenderer = Callable[[TaskAssignment, TaskTemplate, str], str]
-"""Content of a task's /etc/resolv.conf; the last argument is its resolver's address."""
+"""Content of a task's /etc/resolv.conf; the last argument is its resolver's address. May block."""
 
 
 class TaskAddressManager:
@@ -145,6 +145,7 @@ class TaskAddressManager:
             ipv4_address=local.address,
             mac_address=local.mac_address,
             resolv_conf=resolv_conf,
+            nameserver=gateway_address_of(self.subnet) if resolv_conf else "",
         )
         return TaskNetworkAttachment(network, local.address, local.address6)
 
@@ -188,9 +189,10 @@ class TaskAddressManager:
         if self._render_resolv_conf is None:
             return ""
         path = self._resolv_conf_path(task.task_id)
-        content = self._render_resolv_conf(task, template, gateway_address_of(self.subnet)).encode()
+        render, server = self._render_resolv_conf, gateway_address_of(self.subnet)
 
         def write() -> None:
+            content = render(task, template, server).encode()
             make_directory(path.parent, 0o755)
             # Readable by any user in the container; not synced, as it is recreated after a crash.
             write_file(path, content, 0o644, is_lasting=False)

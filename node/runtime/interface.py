@@ -71,6 +71,7 @@ class ContainerNetwork:
         mac_address: Hardware address; empty: Docker's choice.
         resolv_conf: File on the node to mount as /etc/resolv.conf; empty: Docker's own.
         ports: Ports that Docker forwards.
+        nameserver: Where Docker's resolver at 127.0.0.11 forwards to first; empty: its default.
     """
 
     name: str = "none"
@@ -79,6 +80,7 @@ class ContainerNetwork:
     mac_address: str = ""
     resolv_conf: str = ""
     ports: tuple[HostPortBinding, ...] = ()
+    nameserver: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +102,8 @@ class ContainerRequest:
         has_task_scoped_volumes: Marks the container: its anonymous volumes are not to outlive its
             task.
         is_job: Its output may be its result, so its log is rotated much later by default.
+        is_attached: Its standard input ends with that of its first attachment.
+        reserved_memory_bytes: Memory that the kernel reclaims last; 0: none.
     """
 
     name: str
@@ -113,6 +117,8 @@ class ContainerRequest:
     volumes_from: str = ""
     has_task_scoped_volumes: bool = False
     is_job: bool = False
+    is_attached: bool = False
+    reserved_memory_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -332,8 +338,8 @@ class ExecRequest:
     """(columns, rows) of the terminal. It is set shortly after the command has started."""
 
 
-class ExecSession(Protocol):
-    """A command that runs inside a container.
+class ProcessStreams(Protocol):
+    """The standard streams of a command in a container.
 
     Leaving its context disconnects from the command without killing it.
     """
@@ -361,6 +367,10 @@ class ExecSession(Protocol):
             InvalidRequest: There is no such signal.
         """
         ...
+
+
+class ExecSession(ProcessStreams, Protocol):
+    """A command that runs beside a container's main process."""
 
     async def exit_code(self) -> int:
         """Wait for the command's end and return its exit status."""
@@ -668,6 +678,18 @@ class Runtime(Protocol):
 
     async def is_log_rotated(self, container_id: str) -> bool:
         """Return whether rotation may have dropped lines of a container's log; False if unknown."""
+        ...
+
+    def attach(
+        self, container_id: str, *, tty: bool
+    ) -> AbstractAsyncContextManager[ProcessStreams]:
+        """Connect to a container's main process; before its start, no output is missed.
+
+        There is no time limit. The output ends early if the engine restarts.
+
+        Raises:
+            NotFound: The container does not exist.
+        """
         ...
 
     def exec(

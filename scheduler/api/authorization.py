@@ -57,7 +57,7 @@ _DETAIL_PATHS: Final = frozenset(
     availability labels labels_removed taints taints_removed protect_labels unprotect_labels
     failover_delay_s zone_failover_delay_s ipv6 is_off rotate_key plain_zones settings
     version rollback kind ttl_s uses_max user.quota oidc.repository removal.build_cache
-    user.default_limits user.max_limits
+    user.default_limits user.max_limits remove_volumes_except
     source_project source_volume source_node selection discards_old_data snapshot_id is_recovery
     """.split()  # noqa: SIM905 - a list would take a line for each
 )

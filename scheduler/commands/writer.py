@@ -44,6 +44,7 @@ _DRY_RUN_ACTIONS_MAX: Final = 10_000  # of a reply to a dry run
 _READ_YOUR_WRITE_TIMEOUT_S: Final = 2.0  # wait for the mirror to show a write
 DraftMaker: TypeAlias = Callable[[Snapshot, WriteContext], Draft]
 
+STOP_GRACE_S_MAX: Final = 86_400
 LEADER_QUERY_TIMEOUT_S: Final = 1.0  # added to a write while the leader hangs
 PROJECT_TASKS_MAX: Final = 500  # of a project: one page, decoded on the event loop
 _REVISION_CREATING_REQUESTS: Final = (
@@ -111,6 +112,11 @@ class Writer:
         """Return the context that a write is drafted with."""
         options = request.write
         if_revision = options.if_revision if options.HasField("if_revision") else None
+        if not 0 <= options.stop_grace_s <= STOP_GRACE_S_MAX:
+            raise InvalidRequest(
+                f"the time to stop must be from 0 to {STOP_GRACE_S_MAX} s",
+                context={"field": "write.stop_grace_s"},
+            )
 
         def in_use(key: ServiceKey) -> set[int]:
             return {
@@ -130,6 +136,7 @@ class Writer:
             state.has_service_failed,
             partial(observed_outcome, state),
             task_id=TaskId(id_text(for_task)) if len(for_task) == ID_BYTES else None,
+            stop_grace_s=options.stop_grace_s if options.HasField("stop_grace_s") else None,
         )
 
     async def _dry_run(

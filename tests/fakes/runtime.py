@@ -377,6 +377,15 @@ class FakeRuntime:
                 await self._engine.change()
 
     @contextlib.asynccontextmanager
+    async def attach(self, container_id: str, *, tty: bool) -> AsyncIterator[ExecSession]:
+        """Play the streams of a container's program, regardless of the container's state."""
+        container = await self._find(container_id)
+        if container is None:
+            raise NotFound(f"there is no container {container_id}")
+        request = ExecRequest((), tty=tty, stdin=container.request.spec.stdin_open)
+        yield FakeExec(request, container.program)
+
+    @contextlib.asynccontextmanager
     async def exec(self, container_id: str, request: ExecRequest) -> AsyncIterator[ExecSession]:
         """Run a command inside a running container."""
         container = await self._find(container_id)

@@ -55,6 +55,7 @@ RECIPES: Final = {
             "runc": "runc==1.4.1",
         },
     ),
+    "compose": Recipe(conda_packages={"docker-compose": "docker-compose==5.5.1"}),
     "sops-3.13": Recipe(conda_packages={"sops": "go-sops==3.13.1", "age-keygen": "age==1.3.1"}),
     "restic-0.18": Recipe(conda_packages={"restic": "restic==0.18.1", "weed": "seaweedfs==4.18"}),
     "docker-cli-28": Recipe(conda_packages={"docker": "docker-cli==28.3.1"}),

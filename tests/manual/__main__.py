@@ -22,6 +22,7 @@ TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "commands.all": commands.all_commands,
     "commands.shared": commands.shared_flags,
     "compose.changes": compose.changes,
+    "compose.differences": compose.list_differences,
     "compose.keys": compose.keys,
     "compose.values": compose.values,
     "metrics.cluster": metrics.list_cluster_metrics,

@@ -15,6 +15,7 @@ from dray.compose.changes.effects import TaskImpact, find_change_rule
 from dray.compose.schema.support import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE
 from dray.compose.schema.value_types import KeySupport, SupportStatus
 from dray.model import ProjectSpec
+from tests.differential.scenario import load_differences
 from tests.manual.markdown import table
 
 _SECTIONS: Final = {
@@ -165,3 +166,9 @@ def _change_lines() -> Iterator[tuple[str, str]]:
             keys[effect.remark].append(shortest)
     for remark, names in keys.items():
         yield ", ".join(f"`{name}`" for name in names), remark
+
+
+def list_differences() -> str:
+    """Return the deliberate differences from `docker compose`."""
+    rows = ((entry.compose, entry.dray, entry.reason) for entry in load_differences().values())
+    return table(("Compose", "dray", "why"), rows)

@@ -58,6 +58,11 @@ ASKED = [
         "www",
         "www.shop.dray.internal",
         "shop_web",
+        "shop-web-1",
+        "web-2",
+        "box1",
+        "web.edge",
+        "box2.edge",
         "tasks.blog_web",
         "_http._tcp.web",
         "no.shop.dray.internal",
@@ -159,6 +164,9 @@ def endpoints(draw: st.DrawFn, service: ServiceKey) -> list[Endpoint]:
     slots = draw(st.lists(st.integers(1, 4), max_size=3, unique=True))
     networks = draw(st.sampled_from(NETWORKS))
     aliases = ((networks[0], "www"),) if draw(st.booleans()) else ()
+    aliases += tuple(
+        ("", name) for name in draw(st.lists(st.sampled_from(["!", "box#", "db"]), max_size=2))
+    )
     return [
         an_endpoint(
             slot,

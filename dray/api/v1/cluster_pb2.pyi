@@ -1157,7 +1157,7 @@ class ApplyProjectRequest(_message.Message):
 
     @_builtins.property
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """With `is_partial`: what is removed, such as "services.web" or "secrets.pw". What is still in
+        """What is removed: "services.web", or with `is_partial` also "secrets.pw". What is still in
         use is refused.
         """
 
@@ -2047,6 +2047,7 @@ class RemoveProjectRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     REMOVE_VOLUMES_FIELD_NUMBER: _builtins.int
+    REMOVE_VOLUMES_EXCEPT_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Its name."""
     remove_volumes: _builtins.bool
@@ -2059,6 +2060,12 @@ class RemoveProjectRequest(_message.Message):
     def write(self) -> _types_pb2.WriteOptions:
         """How it is written. `if_revision` is the project's."""
 
+    @_builtins.property
+    def remove_volumes_except(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """If not empty, remove all volumes but those with these keys. Leave `remove_volumes` unset, so
+        that an older scheduler removes none.
+        """
+
     def __init__(
         self,
         *,
@@ -2066,10 +2073,11 @@ class RemoveProjectRequest(_message.Message):
         write: _types_pb2.WriteOptions | None = ...,
         project: _builtins.str = ...,
         remove_volumes: _builtins.bool = ...,
+        remove_volumes_except: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "remove_volumes", b"remove_volumes", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "remove_volumes", b"remove_volumes", "remove_volumes_except", b"remove_volumes_except", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2448,8 +2456,14 @@ class ScaleServicesRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     SCALES_FIELD_NUMBER: _builtins.int
+    IS_STOP_FIELD_NUMBER: _builtins.int
+    STAYS_STOPPED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
+    is_stop: _builtins.bool
+    """Services that are scaled to 0 keep their number as `stopped_replicas`."""
+    stays_stopped: _builtins.bool
+    """Services that are scaled to 0 get `stays_stopped`. Earlier releases stop with neither flag."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2469,10 +2483,12 @@ class ScaleServicesRequest(_message.Message):
         write: _types_pb2.WriteOptions | None = ...,
         project: _builtins.str = ...,
         scales: _abc.Iterable[Global___ServiceScale] | None = ...,
+        is_stop: _builtins.bool = ...,
+        stays_stopped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "scales", b"scales", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_stop", b"is_stop", "project", b"project", "scales", b"scales", "stays_stopped", b"stays_stopped", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2560,8 +2576,11 @@ class RestartServicesRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     SERVICES_FIELD_NUMBER: _builtins.int
+    SKIP_DEPENDENTS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
+    skip_dependents: _builtins.bool
+    """Leave out the services that depend on them with `restart: true`. From `wire_minor` 15 on."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -2581,10 +2600,11 @@ class RestartServicesRequest(_message.Message):
         write: _types_pb2.WriteOptions | None = ...,
         project: _builtins.str = ...,
         services: _abc.Iterable[_builtins.str] | None = ...,
+        skip_dependents: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "services", b"services", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "services", b"services", "skip_dependents", b"skip_dependents", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2651,6 +2671,13 @@ class RunOptions(_message.Message):
     WORKING_DIR_FIELD_NUMBER: _builtins.int
     WITHOUT_DEPENDENCIES_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
+    ATTACH_FIELD_NUMBER: _builtins.int
+    TTY_FIELD_NUMBER: _builtins.int
+    STDIN_FIELD_NUMBER: _builtins.int
+    SPEC_FIELD_NUMBER: _builtins.int
+    WITH_PORTS_FIELD_NUMBER: _builtins.int
+    WITH_ALIASES_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """User that runs it."""
     working_dir: _builtins.str
@@ -2659,6 +2686,18 @@ class RunOptions(_message.Message):
     """Start without waiting for the service's dependencies."""
     name: _builtins.str
     """A name of its own in DNS."""
+    attach: _builtins.bool
+    """Run one container, and start it once the caller has attached: see `ExecStart.attach`. This and
+    the fields below came with wire_minor 15; check it first, since older schedulers ignore them.
+    """
+    tty: _builtins.bool
+    """Give it a terminal. Without `attach`, false keeps the service's setting."""
+    stdin: _builtins.bool
+    """Keep its standard input open. Without `attach`, false keeps the service's setting."""
+    with_ports: _builtins.bool
+    """Publish the service's ports."""
+    with_aliases: _builtins.bool
+    """Be found under the service's name and aliases."""
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The command and its arguments."""
@@ -2671,6 +2710,16 @@ class RunOptions(_message.Message):
     def environment(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Further variables as NAME=value."""
 
+    @_builtins.property
+    def spec(self) -> _spec_pb2.ServiceSpec:
+        """The service to run, in place of the deployed one, which stays unchanged and need not exist. It
+        is checked like a deployment. The project must have its networks, volumes, configs and secrets.
+        """
+
+    @_builtins.property
+    def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """Further labels of the container."""
+
     def __init__(
         self,
         *,
@@ -2681,10 +2730,17 @@ class RunOptions(_message.Message):
         working_dir: _builtins.str = ...,
         without_dependencies: _builtins.bool = ...,
         name: _builtins.str = ...,
+        attach: _builtins.bool = ...,
+        tty: _builtins.bool = ...,
+        stdin: _builtins.bool = ...,
+        spec: _spec_pb2.ServiceSpec | None = ...,
+        with_ports: _builtins.bool = ...,
+        with_aliases: _builtins.bool = ...,
+        labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "entrypoint", b"entrypoint", "environment", b"environment", "name", b"name", "user", b"user", "without_dependencies", b"without_dependencies", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "command", b"command", "entrypoint", b"entrypoint", "environment", b"environment", "labels", b"labels", "name", b"name", "spec", b"spec", "stdin", b"stdin", "tty", b"tty", "user", b"user", "with_aliases", b"with_aliases", "with_ports", b"with_ports", "without_dependencies", b"without_dependencies", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

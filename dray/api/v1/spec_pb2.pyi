@@ -1534,6 +1534,8 @@ class JobRun(_message.Message):
     NUMBER_FIELD_NUMBER: _builtins.int
     DUE_UNIX_S_FIELD_NUMBER: _builtins.int
     STOPPED_FIELD_NUMBER: _builtins.int
+    IS_ATTACHED_FIELD_NUMBER: _builtins.int
+    IS_STANDALONE_FIELD_NUMBER: _builtins.int
     job: _builtins.str
     """The service that it was made from."""
     number: _builtins.int
@@ -1542,6 +1544,10 @@ class JobRun(_message.Message):
     """The tick that it runs for; 0: somebody asked for it."""
     stopped: _builtins.str
     """Why it is to end early; empty: it is not."""
+    is_attached: _builtins.bool
+    """Its container starts once a client has attached."""
+    is_standalone: _builtins.bool
+    """Its service was not deployed when it was created."""
     def __init__(
         self,
         *,
@@ -1549,10 +1555,12 @@ class JobRun(_message.Message):
         number: _builtins.int = ...,
         due_unix_s: _builtins.float = ...,
         stopped: _builtins.str = ...,
+        is_attached: _builtins.bool = ...,
+        is_standalone: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_unix_s", b"due_unix_s", "job", b"job", "number", b"number", "stopped", b"stopped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_unix_s", b"due_unix_s", "is_attached", b"is_attached", "is_standalone", b"is_standalone", "job", b"job", "number", b"number", "stopped", b"stopped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -835,6 +835,7 @@ class TaskSpecEntry(_message.Message):
     ON_UNHEALTHY_FIELD_NUMBER: _builtins.int
     UNAVAILABLE_MAX_FIELD_NUMBER: _builtins.int
     HAS_INGRESS_FIELD_NUMBER: _builtins.int
+    IS_ATTACHED_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -857,6 +858,8 @@ class TaskSpecEntry(_message.Message):
     """Unhealthy replicas that restart at a time. Absent or 0: one."""
     has_ingress: _builtins.bool
     """The cluster's proxies send it requests."""
+    is_attached: _builtins.bool
+    """Its container starts once a client has attached. Nodes before wire_minor 15 get no such tasks."""
     @_builtins.property
     def service(self) -> Global___ServiceKey:
         """The service."""
@@ -900,10 +903,11 @@ class TaskSpecEntry(_message.Message):
         on_unhealthy: _spec_pb2.UnhealthyAction.ValueType | None = ...,
         unavailable_max: _builtins.int | None = ...,
         has_ingress: _builtins.bool = ...,
+        is_attached: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "confinement", b"confinement", "on_unhealthy", b"on_unhealthy", "service", b"service", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "has_ingress", b"has_ingress", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
     _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015
@@ -2121,6 +2125,8 @@ class ServiceRecord(_message.Message):
     SOCKET_USERS_FIELD_NUMBER: _builtins.int
     GIT_COMMIT_FIELD_NUMBER: _builtins.int
     CONFINEMENT_FIELD_NUMBER: _builtins.int
+    STOPPED_REPLICAS_FIELD_NUMBER: _builtins.int
+    STAYS_STOPPED_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     revision: _builtins.int
@@ -2141,6 +2147,10 @@ class ServiceRecord(_message.Message):
     """Whether it served, recorded when the next revision replaced it. Absent: not known."""
     git_commit: _builtins.str
     """The commit that a sync deployed it from; empty: no sync created it."""
+    stopped_replicas: _builtins.int
+    """The replicas that it had before `dray stop`; 0: it was not stopped that way."""
+    stays_stopped: _builtins.bool
+    """`dray scale` or its file set it to 0 replicas, so `dray start` starts it only by name."""
     @_builtins.property
     def spec(self) -> _spec_pb2.ServiceSpec:
         """What was asked."""
@@ -2169,10 +2179,12 @@ class ServiceRecord(_message.Message):
         socket_users: _abc.Iterable[Global___SocketUser] | None = ...,
         git_commit: _builtins.str = ...,
         confinement: Global___Confinement | None = ...,
+        stopped_replicas: _builtins.int = ...,
+        stays_stopped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["confinement", b"confinement", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "vip", b"vip"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "confinement", b"confinement", "created_unix_s", b"created_unix_s", "git_commit", b"git_commit", "is_restart", b"is_restart", "outcome", b"outcome", "project", b"project", "request_id", b"request_id", "reverted_from", b"reverted_from", "revision", b"revision", "socket_users", b"socket_users", "spec", b"spec", "stays_stopped", b"stays_stopped", "stopped_replicas", b"stopped_replicas", "vip", b"vip"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

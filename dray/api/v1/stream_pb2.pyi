@@ -343,6 +343,7 @@ class ExecStart(_message.Message):
     STDIN_FIELD_NUMBER: _builtins.int
     PRIVILEGED_FIELD_NUMBER: _builtins.int
     SIZE_FIELD_NUMBER: _builtins.int
+    ATTACH_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """User that runs it; empty: the container's."""
     working_dir: _builtins.str
@@ -353,13 +354,18 @@ class ExecStart(_message.Message):
     """Standard input will be sent."""
     privileged: _builtins.bool
     """All privileges."""
+    attach: _builtins.bool
+    """Run no command, but connect to the container of an attached run, which then starts. Its attempt
+    must be STARTING. Only `target.task_id` and `size` count. The caller ends the call after the
+    exit code; ending it before `stdin_end` kills the container. Since wire_minor 15.
+    """
     @_builtins.property
     def target(self) -> Global___TaskTarget:
         """The container."""
 
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """The command and its arguments; not empty."""
+        """The command and its arguments; empty only with `attach`."""
 
     @_builtins.property
     def environment(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
@@ -381,10 +387,11 @@ class ExecStart(_message.Message):
         stdin: _builtins.bool = ...,
         privileged: _builtins.bool = ...,
         size: Global___TerminalSize | None = ...,
+        attach: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["size", b"size", "target", b"target"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "environment", b"environment", "privileged", b"privileged", "size", b"size", "stdin", b"stdin", "target", b"target", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attach", b"attach", "command", b"command", "environment", b"environment", "privileged", b"privileged", "size", b"size", "stdin", b"stdin", "target", b"target", "tty", b"tty", "user", b"user", "working_dir", b"working_dir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -240,6 +240,7 @@ class WriteOptions(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     IF_REVISION_FIELD_NUMBER: _builtins.int
     DRY_RUN_FIELD_NUMBER: _builtins.int
+    STOP_GRACE_S_FIELD_NUMBER: _builtins.int
     request_id: _builtins.bytes
     """Chosen by the caller, new for every intent, the same for a retry of it: a repeated call
     returns the first one's result. Kept for 1 h. Must be set.
@@ -251,20 +252,30 @@ class WriteOptions(_message.Message):
     """
     dry_run: _builtins.bool
     """Check and plan, change nothing."""
+    stop_grace_s: _builtins.float
+    """For the containers of the services that this write stops, removes or replaces: seconds between
+    the stop signal and SIGKILL, at most a day. From `wire_minor` 15 on. Absent: their own.
+    """
     def __init__(
         self,
         *,
         request_id: _builtins.bytes = ...,
         if_revision: _builtins.int | None = ...,
         dry_run: _builtins.bool = ...,
+        stop_grace_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "if_revision", b"if_revision"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "if_revision", b"if_revision", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "dry_run", b"dry_run", "if_revision", b"if_revision", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision", "_stop_grace_s", b"_stop_grace_s", "dry_run", b"dry_run", "if_revision", b"if_revision", "request_id", b"request_id", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__if_revision: _TypeAlias = _typing.Literal["if_revision"]  # noqa: Y015
     _WhichOneofArgType__if_revision: _TypeAlias = _typing.Literal["_if_revision", b"_if_revision"]  # noqa: Y015
+    _WhichOneofReturnType__stop_grace_s: _TypeAlias = _typing.Literal["stop_grace_s"]  # noqa: Y015
+    _WhichOneofArgType__stop_grace_s: _TypeAlias = _typing.Literal["_stop_grace_s", b"_stop_grace_s"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__if_revision) -> _WhichOneofReturnType__if_revision | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__stop_grace_s) -> _WhichOneofReturnType__stop_grace_s | None: ...
 
 Global___WriteOptions: _TypeAlias = WriteOptions  # noqa: Y015
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import posixpath
 from collections import ChainMap
 from collections.abc import Iterator, Mapping
@@ -27,8 +28,10 @@ from dray.compose.parse.tree import (
     count_values,
     mark_at,
 )
+from dray.compose.schema.near_misses import find_near_misses
 from dray.compose.session import FILES_MAX, LoadSession, MalformedEnvFallback
 from dray.compose.types import (
+    PROBLEMS_MAX,
     SERVICE_COMPLETED_CONDITION,
     FileSystem,
     KeyPath,
@@ -37,6 +40,7 @@ from dray.compose.types import (
     Problem,
     SecretResolver,
 )
+from dray.compose.variables import find_ignored_variables
 
 _FALLBACK_PROJECT_NAME: Final = "project"  # placeholder while the project's name is invalid
 
@@ -64,6 +68,7 @@ class CanonicalProject:
         skipped_contents: Entries of inactive profiles that would need a key or a command.
         read_failures: The reason and a hint for each entry whose file exists, but was not read.
         has_encrypted_variables: Whether an env file was encrypted.
+        profiles: The profiles that services name, active or not.
     """
 
     config: dict[str, Any]
@@ -79,6 +84,7 @@ class CanonicalProject:
     skipped_contents: frozenset[KeyPath] = frozenset()
     has_encrypted_variables: bool = False
     read_failures: Mapping[KeyPath, tuple[str, str]] = field(default_factory=dict)
+    profiles: frozenset[str] = frozenset()
 
     @property
     def environments(self) -> Mapping[str, Mapping[str, str | None]]:
@@ -161,6 +167,7 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
     tree["name"] = session.project_name
     config = convert_to_canonical_types(tree, problems, keep_templates=not request.interpolate)
     problems.prune_rejected(config)
+    ignored_input = _find_ignored_input(session, config, environment)
     mounted = find_mounted_entries(config)
     disabled, awaited = _apply_profiles(session, config, environment)
     inactive = mounted - find_mounted_entries(config) if disabled else set()
@@ -169,14 +176,15 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         problems.prune_rejected(config)
     _copy_scale_to_replicas(config)
     check_env_files_size(session, config)
+    unused = _find_unused_services(request, config["services"])
     for name, service in config["services"].items():
-        _read_env_files(session, name, service, environment)
+        _read_env_files(session, name, service, environment, is_used=name not in unused)
         _read_label_files(session, name, service)
     problems.prune_rejected(config)
     warnings = [
         _unset_variable_warning(name, mark) for name, mark in session.unset_variables.items()
     ]
-    warnings += [*session.env_warnings, *session.redactor.redact(stack_warnings)]
+    warnings += [*session.env_warnings, *session.redactor.redact(stack_warnings), *ignored_input]
     if (fallback := session.malformed_env_fallback) is not None:
         message = f"{fallback.message}; this file is skipped"
         warnings.append(Problem(Position(*fallback.mark), "", message))
@@ -196,7 +204,25 @@ def _build_canonical_config(session: LoadSession) -> CanonicalProject:
         frozenset(session.skipped_contents),
         session.has_encrypted_variables,
         session.read_failures,
+        frozenset(name for service in services.values() for name in service.get("profiles") or ()),
     )
+
+
+def _find_ignored_input(
+    session: LoadSession, config: MarkedDict, environment: Mapping[str, str]
+) -> list[Problem]:
+    """Return warnings about files, extensions and `COMPOSE_*` variables that have no effect."""
+    request = session.request
+    used = session.used_variables | request.applied_variables
+    for service in config["services"].values():
+        used.update(
+            service.get("environment") or (), (service.get("build") or {}).get("args") or ()
+        )
+    return [
+        *request.warnings,
+        *itertools.islice(find_near_misses(config, session.anchored_keys), PROBLEMS_MAX),
+        *(find_ignored_variables(environment, used) if request.interpolate else ()),
+    ]
 
 
 def _drop_hosts_without_address(services: Mapping[str, MarkedDict]) -> Iterator[Problem]:
@@ -267,6 +293,10 @@ def _resolve_project_name(
     if not name:
         problems.add(mark, "name", "the project has no name", "set one with --project-name")
         return _FALLBACK_PROJECT_NAME
+    link = normalise_project_name(posixpath.basename(request.directory_link))
+    if not declared and link not in ("", name):
+        message = f"the project is named {name} after its directory, not {link} after the link"
+        session.env_warnings[Problem(None, "", message, "set `name:` in the file")] = None
     return name
 
 
@@ -319,8 +349,28 @@ def _copy_scale_to_replicas(config: MarkedDict) -> None:
             service["deploy"]["replicas"] = service["scale"]
 
 
+def _find_unused_services(request: LoadRequest, services: MarkedDict) -> set[str]:
+    """Return the services that a partial request neither names nor depends on."""
+    unused, pending = set(services), list(request.services)
+    if not (request.is_partial and pending and unused.issuperset(pending)):
+        return set()
+    for name in pending:
+        if name in unused:
+            unused.remove(name)
+            pending.extend(services[name].get("depends_on") or ())
+    # The conversion adds dependencies for references such as `network_mode: container:NAME`.
+    keys = ("network_mode", "ipc", "pid", "volumes_from")
+    references = [services[name].get(key) for name in services.keys() - unused for key in keys]
+    return set() if "container:" in repr(references) else unused
+
+
 def _read_env_files(
-    session: LoadSession, name: str, service: MarkedDict, environment: Mapping[str, str]
+    session: LoadSession,
+    name: str,
+    service: MarkedDict,
+    environment: Mapping[str, str],
+    *,
+    is_used: bool,
 ) -> None:
     """Add the variables of a service's env files; its `environment` wins."""
     files = service.get("env_file")
@@ -337,7 +387,7 @@ def _read_env_files(
     for index, file in enumerate(files):
         path, mark = file["path"], file.get_mark("path")
         where: KeyPath = ("services", name, "env_file", index)
-        if file.get("required") is False and not session.exists(path):
+        if (file.get("required") is False or not is_used) and not session.exists(path):
             continue
         added: dict[str, str] = {}
         known = ChainMap(added, variables)

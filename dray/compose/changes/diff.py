@@ -34,6 +34,7 @@ from dray.model import (
 )
 from dray.units import format_bytes, format_cpus, format_duration
 
+RESTART_PATH: Final = "x-dray restart"  # the same file, with new tasks
 _DISPLAYED_VALUE_LENGTH_MAX: Final = 60  # characters of a value in a change
 _DIFF_CONTEXT_CHARACTERS: Final = 20  # characters before the first difference of long values
 
@@ -147,7 +148,7 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "task.restart.attempts_max": "deploy.restart_policy.max_attempts",
     "task.restart.window_s": "deploy.restart_policy.window",
     "task.network_mode_target": "network_mode",
-    "task.force": "x-dray restart",
+    "task.force": RESTART_PATH,
     "task": "",
     "mode.kind": "deploy.mode",
     "mode.replicas": "deploy.replicas",

@@ -6,6 +6,7 @@ overflows the stack on deep nesting, keeps the last of duplicate keys, and mangl
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -51,10 +52,12 @@ class Document:
         root: Its content.
         reset_paths: Paths that were tagged `!reset` or `!override`: what earlier files say there is
             forgotten.
+        anchored_keys: The file's top-level keys that define a YAML anchor, at any depth.
     """
 
     root: Any
     reset_paths: list[KeyPath]
+    anchored_keys: Collection[str] = ()
 
 
 class _ResetOrOverride:
@@ -99,7 +102,7 @@ def read_documents(
     for root in builder.parse_documents(text):
         resets: list[KeyPath] = []
         clean = _extract_reset_tags(root, (), resets) if builder.has_reset_tags else root
-        documents.append(Document(clean, resets))
+        documents.append(Document(clean, resets, builder.anchored_keys))
     return documents
 
 
@@ -187,6 +190,7 @@ class _TreeBuilder:
         self._anchors: dict[str, tuple[Any, int, int]] = {}  # value, size, height
         self._characters_by_anchor: dict[str, int] = {}  # characters of each anchor's value
         self._unfinished_anchors: set[str] = set()
+        self.anchored_keys: set[str] = set()
 
     def parse_documents(self, text: str) -> list[Any]:
         try:
@@ -322,7 +326,7 @@ class _TreeBuilder:
         size, height = 1, 0
         while type(item := self._next_event()) is not yaml.MappingEndEvent:
             key = self._parse_key(item, seen)
-            value_event = self._next_event()
+            value_event, anchor_count = self._next_event(), len(self._anchors)
             value, inner_size, inner_height = self._parse_value(value_event, depth + 1)
             size += inner_size
             height = max(height, inner_height)
@@ -330,6 +334,8 @@ class _TreeBuilder:
                 merged.extend(self._mappings_to_merge(value_event, value))
                 continue
             result[key] = value
+            if not depth and len(self._anchors) > anchor_count:
+                self.anchored_keys.add(key)
             start = item.start_mark
             key_marks[key] = (path, start.line + 1, start.column + 1)
             start = value_event.start_mark

@@ -479,7 +479,7 @@ def _build_simple_type(key: SimpleKey) -> ValueType:
 _SERVICE_FIELDS = {
     **{name: _build_simple_type(key) for name, key in SIMPLE_KEYS.items()},
     # A simple key appears again only if its syntax or support differs from that of its kind.
-    "attach": mark_ignored(_OPTIONAL_BOOL, "`dray up` does not follow logs; use `dray logs`"),
+    "attach": mark_ignored(_OPTIONAL_BOOL, "only `dray up` in the foreground reads it"),
     "blkio_config": _BLKIO_CONFIG,
     "build": replace(_BUILD, merge="build"),
     "cgroup": scalar("text", choices=("host", "private")),

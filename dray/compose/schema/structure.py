@@ -20,6 +20,7 @@ from dray.compose.parse.tree import (
     strip_marks,
 )
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE
+from dray.compose.schema.near_misses import suggest_extension
 from dray.compose.schema.value_types import NAME_PATTERN, ValueType
 from dray.compose.types import KeyPath
 
@@ -194,7 +195,7 @@ def _report_unknown_key(
     path: KeyPath,
     problems: ProblemCollector,
 ) -> None:
-    suggestion = _closest_match(key, fields)
+    suggestion = suggest_extension(key, path) or _closest_match(key, fields)
     hint = f"did you mean {suggestion!r}?" if suggestion else _misplaced_key_hint(key, path)
     if suggestion:
         if suggestion not in value:

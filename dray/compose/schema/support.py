@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from difflib import get_close_matches
 from typing import Final
 
 from dray.compose.schema.keys import COMPOSE_FILE_TYPE, WINDOWS_ONLY_REASON, ValueType
@@ -286,7 +285,7 @@ _UNKNOWN_KEY_SUPPORT: Final = KeySupport(
     "", SupportStatus.UNSUPPORTED, reason="dray does not know this key", alternative="remove it"
 )
 _OTHER_EXTENSION_SUPPORT: Final = KeySupport(
-    "x-*", SupportStatus.IGNORED, reason="dray reads `x-dray` and `x-ports` only"
+    "x-*", SupportStatus.IGNORED, reason="dray reads no such extension here"
 )
 
 
@@ -375,8 +374,7 @@ def _check_key(value: object, path: KeyPath, parent: _TrieNode) -> Iterator[Unap
     branch = parent.children.get(_LIST_ITEM_SEGMENT if isinstance(step, int) else step)
     if branch is None and isinstance(step, str):
         if step.startswith(_EXTENSION_PREFIX):
-            # Other tools' extensions or YAML anchors: report only likely typos of x-dray.
-            if get_close_matches(step, ("x-dray",), cutoff=0.8):
+            if step == "x-dray":  # misplaced; the others are YAML anchors, or for other tools
                 yield UnappliedKey(path, _OTHER_EXTENSION_SUPPORT)
             return
         branch = parent.children.get(_WILDCARD)

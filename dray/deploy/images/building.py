@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import io
 import os
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, cast
@@ -55,7 +56,34 @@ def build_images(
         local = {}  # without an engine there are none; the nodes pull what a registry has
     if not options.dry_run:
         _check_images_exist(loaded, local)
-    images = select_images_to_send(loaded.builds, local)
+    return _name_by_content(options, loaded, loaded.builds, local)
+
+
+def use_shared_images(
+    options: DeployOptions, loaded: Loaded, builds: Iterable[Build], deployed: ProjectSpec | None
+) -> tuple[Loaded, dict[str, LocalImage]]:
+    """Use the local images that unselected services have built; returns as `build_images` does.
+
+    A reference that is deployed as written stays, so that its containers are kept.
+    """
+    wanted = {spec.task.container.image.reference for spec in loaded.project.services}
+    for spec in deployed.services if deployed else ():
+        wanted.discard(spec.task.container.image.reference)
+    shared = tuple(b for b in builds if b.image in wanted and not names_registry(b.image))
+    try:
+        local = _inspect_built_images(shared) if shared and has_docker_command() else {}
+    except FailedPrecondition:  # no engine
+        local = {}
+    return _name_by_content(options, loaded, shared, local)
+
+
+def _name_by_content(
+    options: DeployOptions,
+    loaded: Loaded,
+    builds: tuple[Build, ...],
+    local: Mapping[str, LocalImage],
+) -> tuple[Loaded, dict[str, LocalImage]]:
+    images = select_images_to_send(builds, local)
     if not options.dry_run:
         for reference, image in images.items():
             tag_image(image.image_id, reference)
@@ -105,7 +133,8 @@ def _build_and_push(
         platform = config["services"][spec.service].get("platform") or ""
         secrets, variables = _pass_resolved_secrets(loaded, spec)
         command = make_build_command(spec, secrets, images, platform)
-        build_image(command, output.err, {**environment, **variables})
+        err = io.StringIO() if options.quiet_build else output.err  # a failure quotes its end
+        build_image(command, err, {**environment, **variables})
     to_push = {
         reference: image
         for reference, image in inspect_local_images(images.values()).items()

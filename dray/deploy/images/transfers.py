@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Self, TextIO
 
-from dray.utils.terminal_text import escape_line
+from dray.utils.terminal_text import can_redraw, escape_line, hides_progress
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -61,7 +61,7 @@ class TransferDisplay:
         """Write to a stream, starting with the first update."""
         self._stream = stream
         self._is_color = is_color
-        self._is_terminal = stream.isatty()
+        self._is_terminal = can_redraw(stream)
         self._transfers_by_image: dict[str, ImageTransferProgress] = {}
         self._live_display: Live | None = None
 
@@ -77,7 +77,7 @@ class TransferDisplay:
         if self._live_display is not None:
             if not is_progress:
                 self._live_display.console.print(text, soft_wrap=True)
-        elif not (is_progress and self._is_terminal):
+        elif not (is_progress and (self._is_terminal or hides_progress(self._stream))):
             print(text, file=self._stream, flush=True)
 
     def record_progress(

@@ -208,6 +208,8 @@ def build_container_request(
         volumes_from=previous_id,
         has_task_scoped_volumes=work.has_task_scoped_volumes,
         is_job=work.spec_entry.is_job,
+        is_attached=work.spec_entry.is_attached,
+        reserved_memory_bytes=template.reservations.memory_bytes,
     )
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import functools
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
+from dray.cluster.docker_sockets import reaches_docker
 from dray.model import (
     AttemptState,
     Endpoint,
@@ -22,16 +24,33 @@ from dray.model import (
     TaskAssignment,
     TaskSpecEntry,
 )
+from dray.names import job_of_run
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import TaskState
-from dray.node.dns.core.zone import DnsClient
+from dray.node.dns.core.hostnames import (
+    HOSTNAME_NETWORK,
+    TENANT_ALIAS,
+    insert_wildcards,
+    normalize_hostname,
+)
+from dray.node.dns.core.names import service_short_names
+from dray.node.dns.core.zone import DnsClient, Replica
+from dray.templates.swarm import PlaceholderValues, expand_placeholders, has_placeholders
 
 _EXPOSE_PATTERN: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
 _PORTS_PER_ENDPOINT_MAX: Final = 64  # ports of one endpoint that are published
 _SERVING_STATES: Final = (AttemptState.RUNNING, AttemptState.STOPPING)
+_UNKNOWN_NODE: Final = PlaceholderValues("", "")
+_HOSTNAME_CACHE_SIZE: Final = 1_024  # more than a node has tasks
+_SHORT_ID_LENGTH: Final = 12  # Docker's default host name
 QUICK_RESTART_MAX_S: Final = 1.0  # a TCP client retransmits its SYN after this time
 CONSECUTIVE_FAILURES_MAX: Final = 3  # consecutive ones, after which the endpoint is no longer kept
+
+
+def describe_node(node_id: str, name: str, architecture: str) -> PlaceholderValues:
+    """Return the placeholder values that all tasks of a node share."""
+    return PlaceholderValues("", "", node_id=node_id, node_name=name, architecture=architecture)
 
 
 def build_service_facts(
@@ -39,12 +58,14 @@ def build_service_facts(
     states: Iterable[TaskState],
     node_address: str,
     departed: Iterable[AttemptSpec] = (),
+    node: PlaceholderValues = _UNKNOWN_NODE,
 ) -> Mapping[ServiceKey, ServiceFacts]:
     """Return what the node publishes, by service, for all services that it has a task of.
 
     Args:
         node_address: Address of containers with `network_mode: host`.
         departed: Tasks that are no longer assigned, and drain; peers keep their connections.
+        node: The values of `.Node` in host names.
     """
     by_id = {state.task_id: state for state in states}
     entries: dict[ServiceKey, TaskSpecEntry] = {}
@@ -57,13 +78,15 @@ def build_service_facts(
         state = by_id.get(task.task_id)
         if state is not None and (has_endpoint(state) or is_restarting_soon(state)):
             parts = assigned.get_project_parts(task.slot.project)
-            endpoints[entry.service].append(build_endpoint(task, entry, parts, state, node_address))
+            endpoints[entry.service].append(
+                build_endpoint(task, entry, parts, state, node_address, node)
+            )
     for work in departed:
         state = by_id.get(work.task.task_id)
         if state is not None and has_endpoint(state):
             entry, parts = work.spec_entry, work.project_parts
             endpoints[entry.service].append(
-                build_endpoint(work.task, entry, parts, state, node_address)
+                build_endpoint(work.task, entry, parts, state, node_address, node)
             )
             # It claims no VIP, port or address: they may belong to another service by now.
             template = replace(entry.template, networks=())
@@ -134,21 +157,35 @@ def list_dns_clients(
         revision_key = (task.slot.service_key, task.service_revision)
         client = by_revision.get(revision_key) or _build_dns_client(assigned, task)
         by_revision[revision_key] = client
-        if state.address6:
-            client = replace(client, has_ipv6=True)
-        for address in filter(None, (state.address, state.address6)):
-            clients[address] = client
+        addresses = tuple(filter(None, (state.address, state.address6)))
+        client = replace(
+            client, has_ipv6=bool(state.address6), replica=Replica(task.slot.slot, addresses)
+        )
+        clients.update(dict.fromkeys(addresses, client))
     return clients
 
 
 def _build_dns_client(assigned: AssignedTasks, task: TaskAssignment) -> DnsClient:
     project, template = task.slot.project, assigned.get_spec_entry(task).template
-    names = {network.key: network.name for network in assigned.get_project_parts(project).networks}
+    specs = assigned.get_project_parts(project).networks
+    names = {network.key: network.name for network in specs}
     networks = frozenset(
         names.get(attachment.network, attachment.network) for attachment in template.networks
     )
     links = sorted((link.alias, ServiceKey(project, link.service)) for link in template.links)
-    return DnsClient(project, networks, tuple(links), has_servers=bool(template.container.dns))
+    aliases = [alias for attachment in template.networks for alias in attachment.aliases]
+    own_names = service_short_names(task.slot.service).union(
+        name.lower() for name in (*aliases, template.container_name) if name
+    )
+    return DnsClient(
+        project,
+        networks,
+        tuple(links),
+        has_servers=bool(template.container.dns),
+        is_internal=bool(networks) and networks <= {spec.name for spec in specs if spec.internal},
+        service=task.slot.service,
+        own_names=own_names.difference(alias.lower() for alias, _ in links),
+    )
 
 
 def _list_static_addresses(
@@ -175,6 +212,7 @@ def build_endpoint(
     parts: ProjectParts,
     state: TaskState,
     node_address: str,
+    node: PlaceholderValues = _UNKNOWN_NODE,
 ) -> Endpoint:
     """Return a task's endpoint: draining while it stops, and starting while it restarts."""
     template = entry.template
@@ -189,6 +227,10 @@ def build_endpoint(
         for network, attachment in attached
         for alias in (*attachment.aliases, *container_names)
     }
+    if attached and (hostname := _format_hostname_alias(task, entry, state, node)):
+        aliases.add((HOSTNAME_NETWORK, hostname))
+    if entry.confinement is not None:
+        aliases.add(TENANT_ALIAS)
     is_host = template.network_mode is NetworkMode.HOST
     return Endpoint(
         task.slot,
@@ -212,6 +254,34 @@ def build_endpoint(
             None,
         ),
     )
+
+
+def _format_hostname_alias(
+    task: TaskAssignment, entry: TaskSpecEntry, state: TaskState, node: PlaceholderValues
+) -> str:
+    """Return the host name to publish; empty for `web-1`, which peers derive from the slot."""
+    container, slot = entry.template.container, task.slot
+    if not container.hostname:
+        return state.container_id[:_SHORT_ID_LENGTH] if reaches_docker(container) else ""
+    if entry.is_job and job_of_run(slot.service):  # a run must not get its service's traffic
+        return ""
+    if not has_placeholders(container.hostname):
+        return normalize_hostname(container.hostname)
+    values = replace(
+        node,
+        project=slot.project,
+        service=slot.service,
+        labels=entry.labels,
+        slot=0 if entry.is_global else slot.slot,
+        task_id=task.task_id,
+    )
+    return insert_wildcards(_expand_hostname(container.hostname, values), slot.slot, task.task_id)
+
+
+@functools.lru_cache(_HOSTNAME_CACHE_SIZE)
+def _expand_hostname(template: str, values: PlaceholderValues) -> str:
+    hostname = expand_placeholders(template, values.root_value)
+    return normalize_hostname(hostname) if isinstance(hostname, str) else ""
 
 
 def _list_endpoint_ports(entry: TaskSpecEntry) -> tuple[EndpointPort, ...]:

@@ -64,6 +64,8 @@ class StopCause(enum.Enum):
     FENCED = 9
     REVIVED = 10
     """Its attempt is over, and a user has started it again."""
+    DETACHED = 11
+    """The client of an attached run went away before the end of its input."""
 
     @property
     def is_graceful(self) -> bool:
@@ -72,8 +74,8 @@ class StopCause(enum.Enum):
 
     @property
     def is_immediate(self) -> bool:
-        """Whether there is no grace period, because another container may use the same data."""
-        return self in (StopCause.FENCED, StopCause.REVIVED)
+        """Whether there is no grace period, because the container could damage data."""
+        return self in (StopCause.FENCED, StopCause.REVIVED, StopCause.DETACHED)
 
 
 REASON_BY_CAUSE: Final[Mapping[StopCause, str]] = {
@@ -90,6 +92,7 @@ REASON_BY_CAUSE: Final[Mapping[StopCause, str]] = {
         "the witnesses did not respond"
     ),
     StopCause.REVIVED: "its previous container was started outside dray, and was stopped again",
+    StopCause.DETACHED: "its client went away before the end of the input",
 }
 
 

@@ -229,7 +229,9 @@ class PreviousContainerStopped:
 
 @dataclass(frozen=True, slots=True)
 class ContainerStopped:
-    """The container was stopped, or did not exist."""
+    """The container was stopped, or did not exist; `hook_failure`: how a pre_stop hook failed."""
+
+    hook_failure: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -746,7 +748,8 @@ def _on_stopped(
     if state.stop_cause is StopCause.IDLE and state.is_wanted:
         return _enter_scaled_to_zero(state, now)
     if state.stop_cause in (StopCause.ORDERED, None) or not state.is_wanted:
-        return replace(_enter_state(state, _Attempt.STOPPED, now), deadline_at_s=None)
+        stopped = _enter_state(state, _Attempt.STOPPED, now, event.hook_failure)
+        return replace(stopped, deadline_at_s=None)
     is_own = state.stop_cause is not StopCause.MACHINE
     is_late = state.stop_cause is StopCause.DEADLINE
     return _end_attempt(

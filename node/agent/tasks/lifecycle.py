@@ -3,35 +3,60 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import Final
 
 from dray.clock import Clock
+from dray.cluster.hooks import PRE_STOP_REASON_PREFIX
 from dray.errors import DrayError, NotFound
 from dray.model import ContainerSpec, Hook
-from dray.node.agent.core.stop_gate import Stop
+from dray.node.agent.core.stop_gate import Stop, StopCause
 from dray.node.runtime.core.exits import format_output_tail
 from dray.node.runtime.interface import ExecRequest, Runtime
 
+HOOK_COMMAND_LENGTH_MAX: Final = 100  # characters; leaves space in a reason for the output
 HOOK_OUTPUT_BYTES_MAX: Final = 300  # the end of a failed hook's output that its reason shows
+PRE_STOP_TIMEOUT_MIN_S: Final = 10.0  # of an ordered stop, so that `-t 0` does not skip the hooks
 
 
 async def stop_container(
     runtime: Runtime, clock: Clock, container_id: str, spec: ContainerSpec, decision: Stop
-) -> None:
-    """Stop a container; a graceful stop first runs the pre_stop hooks, within the grace period.
+) -> str:
+    """Stop a container; return how a pre_stop hook failed, or an empty string.
 
-    Failures of hooks are ignored.
+    A graceful stop first runs the hooks. In an ordered one they have a grace period of their own;
+    otherwise a shutdown or a client is waiting, and they share the container's.
     """
     grace_s = 0.0 if decision.cause.is_immediate else spec.stop_grace_s
+    failure = ""
     if decision.cause.is_graceful and spec.pre_stop:
-        started_at_s = clock.monotonic_s()
-        with contextlib.suppress(TimeoutError, DrayError):
-            async with asyncio.timeout(grace_s):
-                for hook in spec.pre_stop:
-                    await run_hook(runtime, container_id, hook)
-        grace_s = max(0.0, grace_s - (clock.monotonic_s() - started_at_s))
+        is_ordered, started_at_s = decision.cause is StopCause.ORDERED, clock.monotonic_s()
+        timeout_s = max(grace_s, PRE_STOP_TIMEOUT_MIN_S) if is_ordered else grace_s
+        failure = await _run_pre_stop_hooks(runtime, container_id, spec.pre_stop, timeout_s)
+        if not is_ordered:
+            grace_s = max(0.0, grace_s - (clock.monotonic_s() - started_at_s))
     await runtime.stop(container_id, signal="", grace_s=grace_s)
+    return failure
+
+
+async def _run_pre_stop_hooks(
+    runtime: Runtime, container_id: str, hooks: tuple[Hook, ...], timeout_s: float
+) -> str:
+    """Return the first failure. Later hooks still run, because the container stops anyway."""
+    results = []
+    try:
+        async with asyncio.timeout(timeout_s):
+            for hook in hooks:
+                result = await run_hook(runtime, container_id, hook)
+                results.append(result)
+    except TimeoutError:
+        results.append(f"did not finish within {timeout_s:g} s; raise stop_grace_period")
+    except DrayError as error:
+        results.append(f"could not run: {error}")
+    for hook, result in zip(hooks, results, strict=False):
+        if result:
+            command = " ".join(hook.command)[:HOOK_COMMAND_LENGTH_MAX]
+            return f"{PRE_STOP_REASON_PREFIX}`{command}` {result}"
+    return ""
 
 
 async def run_hook(runtime: Runtime, container_id: str, hook: Hook) -> str:

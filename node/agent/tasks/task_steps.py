@@ -48,6 +48,7 @@ from dray.node.agent.core.task import (
     would_restart_at_once_on_any_exit,
 )
 from dray.node.agent.tasks.anonymous_volumes import AnonymousVolumeManager
+from dray.node.agent.tasks.attach_gate import AttachGate
 from dray.node.agent.tasks.contents import ContentFileStore
 from dray.node.agent.tasks.docker_sockets import API_NOT_SERVED_WARNING, DockerSockets
 from dray.node.agent.tasks.images import (
@@ -211,6 +212,7 @@ class TaskStepExecutor:
             prepare_volumes: Creates replicated volumes; None: all are plain.
             on_volumes_used: Called with the named volumes of each new container.
         """
+        self.attach_gate = AttachGate(clock)
         self._on_volumes_used = on_volumes_used
         self._prepare_volumes = prepare_volumes
         self._write_leases = write_leases or WriteLeaseGate(NullFence())
@@ -481,6 +483,10 @@ class TaskStepExecutor:
 
     async def start(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         """Start the container and run its post_start hooks."""
+        if work.spec_entry.is_attached and (
+            obstacle := await self.attach_gate.wait_for_client(state.task_id)
+        ):
+            return obstacle
         if not await self._context.authorize_container_start(work):
             return StepRejected(Refused(RefusalKind.OTHER, NO_LEASE_REASON, retryable=True))
         if reason := await self._write_leases.describe_wait(work):
@@ -550,6 +556,7 @@ class TaskStepExecutor:
         container_id = state.container_id
         with contextlib.suppress(DrayError):  # repeated before the container is removed
             await self._anonymous_volumes.record_volume_use(work, container_id)
+        await self._stop_abandoned_terminal(work, state)
         rules = RestartRules(work.spec_entry.template.restart, is_job=work.spec_entry.is_job)
         may_return = not rules.is_job and rules.restart.condition is not RestartCondition.NONE
 
@@ -568,6 +575,7 @@ class TaskStepExecutor:
         ended = replace(
             make_exit_event(container), has_lease_expired=has_lapsed, is_fenced=is_fenced
         )
+        ended = self.attach_gate.correct_exit(state.task_id, ended)
         if (
             ended.exit_code
             and container.finished_unix_s - container.started_unix_s < PLATFORM_CRASH_WINDOW_S
@@ -581,6 +589,14 @@ class TaskStepExecutor:
         self._context.on_process_exited(container_id, may_return=False)  # before the log is read
         ended = await self.add_exit_cause(container_id, ended, LOG_TAIL_TIMEOUT_S)
         return replace(ended, report_delay_s=self._clock.monotonic_s() - now.monotonic_s)
+
+    async def _stop_abandoned_terminal(self, work: AttemptSpec, state: TaskState) -> None:
+        """Stop a run whose terminal was attached through an earlier daemon: it gets no EOF."""
+        entry, gate = work.spec_entry, self.attach_gate
+        has_terminal = entry.template.container.tty and entry.template.container.stdin_open
+        if entry.is_attached and has_terminal and not gate.has_client(state.task_id):
+            await self._stop_container(work, state.container_id, decide_stop(StopCause.DETACHED))
+            gate.claim(state.task_id).is_lost = True
 
     def _now(self) -> ClockReading:
         return ClockReading(self._clock.monotonic_s(), self._clock.unix_s())
@@ -634,13 +650,13 @@ class TaskStepExecutor:
         if state.address and decision.cause.is_graceful:
             with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
                 await self._drain(work, container.pid, has_others=has_others)
-        await self._stop_container(work, container_id, decision)
+        hook_failure = await self._stop_container(work, container_id, decision)
         await self._anonymous_volumes.record_volume_use(work, container_id)
-        return ContainerStopped()
+        return ContainerStopped(hook_failure)
 
-    async def _stop_container(self, work: AttemptSpec, container_id: str, decision: Stop) -> None:
+    async def _stop_container(self, work: AttemptSpec, container_id: str, decision: Stop) -> str:
         spec = work.spec_entry.template.container
-        await stop_container(self._runtime, self._clock, container_id, spec, decision)
+        return await stop_container(self._runtime, self._clock, container_id, spec, decision)
 
     async def _drain(self, work: AttemptSpec, pid: int, *, has_others: bool) -> None:
         """Wait for a container's clients, for at most its grace period.
@@ -693,6 +709,7 @@ class TaskStepExecutor:
             if not explain_foreign_container(container, known=()):
                 await self._remove_container(container)
         self._anonymous_volumes.forget_task(state.task_id)
+        self.attach_gate.forget_task(state.task_id)
         await self._network.release_addresses(state.task_id)
         await self._contents.remove_task_files(state.task_id)
 

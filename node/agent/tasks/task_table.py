@@ -241,17 +241,17 @@ class TaskTable:
         self.orphan_ids -= {task_id}
         self.changed.notify()
 
-    def find_running(self, target: TaskTarget) -> TaskState:
-        """Return the running task that a target names.
+    def find_running(self, target: TaskTarget, *, with_exited: bool = False) -> TaskState:
+        """Return the task that a target names, if its container runs or, `with_exited`, exists.
 
         Raises:
             NotFound: None runs here.
         """
+        wanted = {AttemptState.RUNNING, AttemptState.STARTING, AttemptState.STOPPING}
+        if with_exited:
+            wanted |= {AttemptState.COMPLETED, AttemptState.FAILED}
         states = [
-            state
-            for state in self.states.values()
-            if state.state in (AttemptState.RUNNING, AttemptState.STARTING, AttemptState.STOPPING)
-            and state.container_id
+            state for state in self.states.values() if state.state in wanted and state.container_id
         ]
         if target.task_id:
             matches = [state for state in states if state.task_id == target.task_id]

@@ -6,12 +6,13 @@ cached responses to invalidate.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterator
+from collections.abc import Hashable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 from dray.model import EndpointView, FactView, ServiceKey
 from dray.names import dns_label, is_project_name
+from dray.node.dns.core.hostnames import HOSTNAME_NETWORK, TENANT_ALIAS, read_hostname
 from dray.node.dns.core.names import service_short_names
 
 _K = TypeVar("_K", bound=Hashable)
@@ -32,6 +33,16 @@ def address_key(address: str) -> str:
     return f"@{address}"
 
 
+def tag_hostname(hostname: str) -> str:
+    """Return a host name's form in the index; no service's name there has a capital letter."""
+    return f"H{hostname}"
+
+
+def tag_stem(stem: str) -> str:
+    """Return the index form of `web` or `shop-web`, which name a container with `-SLOT`."""
+    return f"S{stem}"
+
+
 @dataclass(frozen=True, slots=True)
 class ServiceEntry:
     """The zone's data for one service.
@@ -43,6 +54,8 @@ class ServiceEntry:
         aliases: (network, alias) pairs of any endpoint, aliases in lower case.
         networks: Networks of any endpoint.
         static_addresses: Further addresses of its own, as (network, address).
+        container_names: The tagged host names and stems of its containers.
+        is_confined: It belongs to a tenant's project.
     """
 
     key: ServiceKey
@@ -52,15 +65,18 @@ class ServiceEntry:
     aliases: frozenset[tuple[str, str]]
     networks: frozenset[str]
     static_addresses: tuple[tuple[str, str], ...] = ()
+    container_names: frozenset[str] = frozenset()
+    is_confined: bool = False
 
     def names_and_aliases(self) -> frozenset[str]:
         """Return its names and aliases within its project."""
-        return self.short_names.union(alias for _, alias in self.aliases)
+        return self.short_names.union(self.container_names, (alias for _, alias in self.aliases))
 
     def network_name_pairs(self) -> Iterator[tuple[str, str]]:
         """Yield (network, name) pairs: its own names are aliases on each of its networks."""
         yield from self.aliases
-        yield from ((network, text) for network in self.networks for text in self.short_names)
+        names = self.short_names | self.container_names
+        yield from ((network, text) for network in self.networks for text in names)
 
     def addresses(self) -> Iterator[str]:
         """Yield every address that it or an endpoint has."""
@@ -99,14 +115,22 @@ def build_service_entry(view: FactView, service: ServiceKey) -> ServiceEntry | N
             aliases.update((network, alias.lower()) for network, alias in shared[0])
             networks.update(shared[1])
             last_shared = shared
+    markers = {alias for alias in aliases if alias[0] == HOSTNAME_NETWORK}
+    stems = (dns_label(service.service), f"{service.project}-{service.service.lower()}")
+    container_names = set(map(tag_stem, stems))
+    if markers - {TENANT_ALIAS}:
+        hostnames = (read_hostname(endpoint_view.endpoint) for endpoint_view in endpoints)
+        container_names.update(map(tag_hostname, filter(None, hostnames)))
     return ServiceEntry(
         service,
         facts.vip,
         endpoints,
         service_short_names(service.service),
-        frozenset(aliases),
+        frozenset(aliases - markers),
         frozenset(networks),
         facts.static,
+        frozenset(container_names),
+        is_confined=TENANT_ALIAS in markers,
     )
 
 
@@ -129,8 +153,12 @@ class ServiceIndex:
     def put(self, entry: ServiceEntry) -> ServiceEntry | None:
         """Store a service's entry; return the previous one, or None."""
         previous = self.services.get(entry.key)
-        previous_names = (previous.aliases, previous.networks) if previous is not None else None
-        if previous_names != (entry.aliases, entry.networks):
+        previous_names = previous and (
+            previous.aliases,
+            previous.networks,
+            previous.container_names,
+        )
+        if previous_names != (entry.aliases, entry.networks, entry.container_names):
             self._reindex_names(previous, entry)
         old_addresses = set(previous.addresses()) if previous is not None else set()
         new_addresses = set(entry.addresses())
@@ -154,9 +182,11 @@ class ServiceIndex:
         """Return the services that have this name or alias in their project, in order."""
         return self._sorted_entries(self.by_name.get((project, text)))
 
-    def find_on_network(self, network: str, text: str) -> list[ServiceEntry]:
-        """Return the services that have this name or alias on a network, in order."""
-        return self._sorted_entries(self.by_alias.get((network, text)))
+    def find_on_networks(self, networks: Iterable[str], text: str) -> list[ServiceEntry]:
+        """Return the services that have this name or alias on any of some networks, in order."""
+        return self._sorted_entries(
+            {key for network in networks for key in self.by_alias.get((network, text), ())}
+        )
 
     def find_by_address(self, address: str) -> list[ServiceEntry]:
         """Return the services that have this address, or an endpoint that does, in order."""

@@ -8,7 +8,7 @@ A name with a dot inside a label is not in the zone.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dray.names import dns_label
@@ -48,6 +48,29 @@ def split_swarm_service_name(text: str) -> Iterator[tuple[str, str]]:
     while 0 < index < len(text) - 1:
         yield text[:index], text[index + 1 :]
         index = text.find("_", index + 1)
+
+
+def split_project_name(labels: Labels, client_project: str) -> tuple[str, str]:
+    """Return (name, project) of a full or a short name; the name is empty if it is neither."""
+    relative = strip_zone_suffix(labels)
+    if relative is None:
+        relative = (*labels, client_project)
+    if not relative or not relative[-1] or "." in "".join(relative):
+        return "", ""
+    return ".".join(relative[:-1]), relative[-1]
+
+
+def split_network_name(text: str, networks: Iterable[str] | None) -> tuple[str, str]:
+    """Split `web.shop_default`; the network is empty if the name ends in none of these."""
+    suffixes = (network for network in networks or () if text.endswith(f".{network.lower()}"))
+    network = min(suffixes, default="")
+    return (text[: -len(network) - 1] if network else text), network
+
+
+def split_slot_suffix(text: str) -> tuple[str, int]:
+    """Split `shop-web-1` into its stem and its slot; ("", 0) if it does not end in a slot."""
+    stem, _, number = text.rpartition("-")
+    return (stem, int(number)) if stem and number.isdecimal() and number[0] != "0" else ("", 0)
 
 
 def service_fqdn(project: str, service: str) -> Labels:

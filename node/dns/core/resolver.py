@@ -61,12 +61,14 @@ class EncodedResponse:
         zone_keys: The zone keys that it depends on.
         is_short_lived: No key invalidates it, so cache it for at most a second.
         is_cacheable: It may be cached for queries that differ only in their id.
+        is_per_replica: It holds only for the container that asked.
     """
 
     variants: tuple[bytes, ...]
     zone_keys: frozenset[str] = frozenset()
     is_short_lived: bool = False
     is_cacheable: bool = True
+    is_per_replica: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +102,8 @@ def resolve(
         return _build_response(query, lookup, rng, size_bytes_max)
     if asker.has_servers or not query.is_recursion_desired:
         return build_error_response(query, RCode.REFUSED, size_bytes_max)
+    if asker.is_internal:
+        return build_error_response(query, RCode.SERVFAIL, size_bytes_max)
     return ForwardDecision(query, lookup.zone_keys)
 
 
@@ -149,6 +153,16 @@ def _build_response(
                 size_bytes_max=size_bytes_max,
             ),
         )
+    elif lookup.is_per_replica:
+        variants = (
+            encode_response(
+                query,
+                RCode.NOERROR,
+                encoded_records,
+                is_authoritative=True,
+                size_bytes_max=size_bytes_max,
+            ),
+        )
     else:
         if lookup.weighted_addresses:
             encoded_records = _encode_records(
@@ -156,7 +170,9 @@ def _build_response(
             )
         rng.shuffle(encoded_records)
         variants = _build_variants(query, lookup, encoded_records, size_bytes_max)
-    return EncodedResponse(variants, lookup.zone_keys, lookup.is_node_name, query.is_cacheable)
+    return EncodedResponse(
+        variants, lookup.zone_keys, lookup.is_node_name, query.is_cacheable, lookup.is_per_replica
+    )
 
 
 def _build_variants(

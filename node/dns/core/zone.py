@@ -15,6 +15,11 @@
 - A short name is looked up in the client's project and then in the zone. A name that the project
   lacks is looked up among services and aliases of other projects on the client's networks.
 - If that finds nothing, the Swarm-style name, `shop_web`, also works as a short name.
+- Last come the other names that Docker resolves: a container's host name, `shop-web-1`, and any
+  name followed by a network's. If a tenant's contain `.` or `_`, they could shadow a public name or
+  another project's, so only its own project sees them.
+- A container's own service name and aliases resolve to its address, followed by the other replicas:
+  it cannot bind to the VIP.
 - `node/core/usable_endpoints.py` decides which endpoints are served.
 
 A result lists the *keys* that it was looked up by, and `update` returns the keys that changed. The
@@ -26,6 +31,7 @@ from __future__ import annotations
 import dataclasses
 import functools
 import ipaddress
+import itertools
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, TypeAlias
@@ -40,6 +46,7 @@ from dray.node.core.usable_endpoints import (
     repeat_by_weight,
     select_endpoints,
 )
+from dray.node.dns.core.hostnames import read_hostname
 from dray.node.dns.core.index import (
     ServiceEntry,
     ServiceIndex,
@@ -47,6 +54,8 @@ from dray.node.dns.core.index import (
     alias_key,
     build_service_entry,
     name_key,
+    tag_hostname,
+    tag_stem,
 )
 from dray.node.dns.core.names import (
     NODE_LABEL,
@@ -58,6 +67,9 @@ from dray.node.dns.core.names import (
     service_fqdn,
     service_short_names,
     slot_fqdn,
+    split_network_name,
+    split_project_name,
+    split_slot_suffix,
     split_swarm_service_name,
     strip_zone_suffix,
 )
@@ -81,8 +93,16 @@ class ZoneConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class Replica:
+    """The container that sends a query."""
+
+    slot: int
+    addresses: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class DnsClient:
-    """A DNS client's identity. All containers of one service have the same one.
+    """A DNS client's identity. The containers of one service differ only in `replica`.
 
     Attributes:
         project: The project that short names resolve in; empty: no short names.
@@ -90,6 +110,8 @@ class DnsClient:
         links: Sorted (alias, service) pairs.
         has_servers: It has its own name servers, which resolve names outside the cluster.
         has_ipv6: It has an IPv6 address in the cluster; only then does it get AAAA records.
+        is_internal: All its networks are internal, so its queries must not leave the cluster.
+        own_names: The names and aliases of its service, in lower case.
     """
 
     project: str = ""
@@ -97,6 +119,10 @@ class DnsClient:
     links: tuple[tuple[str, ServiceKey], ...] = ()
     has_servers: bool = False
     has_ipv6: bool = False
+    is_internal: bool = False
+    service: str = ""
+    own_names: frozenset[str] = frozenset()
+    replica: Replica | None = None
 
 
 HOST_CLIENT: Final = DnsClient()
@@ -140,6 +166,7 @@ class LookupResult:
         weighted_addresses: Addresses, repeated by how often each should come first; empty: equal
             weights.
         is_node_name: The name is a node's. No key invalidates it, so cache it for at most a second.
+        is_per_replica: It holds only for the container that asked, and its order matters.
     """
 
     zone_keys: frozenset[str] = frozenset()
@@ -152,6 +179,7 @@ class LookupResult:
     matched_services: tuple[ServiceMatch, ...] = ()
     is_node_name: bool = False
     weighted_addresses: tuple[str, ...] = ()
+    is_per_replica: bool = False
 
     @property
     def uses_unready_endpoints(self) -> bool:
@@ -253,11 +281,19 @@ class Zone:
                 asker's project, or the zone, has.
         """
         found = self._find_name(labels, asker, self._lookup_services)
-        if found.exists or not asker.project or not any("_" in label for label in labels):
+        if not found.exists and asker.project and any("_" in label for label in labels):
+            found = _fall_back(found, self._find_name(labels, asker, self._lookup_swarm_name))
+        text, project = split_project_name(labels, asker.project)
+        if not text:
             return found
-        swarm_result = self._find_name(labels, asker, self._lookup_swarm_name)
-        result = swarm_result if swarm_result.exists else found
-        return dataclasses.replace(result, zone_keys=found.zone_keys | swarm_result.zone_keys)
+        short, network = split_network_name(
+            text, asker.networks if project == asker.project else None
+        )
+        if not found.exists:
+            found = _fall_back(found, self._find_containers(text, project, asker))
+        if not found.exists and network:
+            found = _fall_back(found, self._find_on_network(short, network, asker))
+        return _put_client_first(found, text, short, asker) if project == asker.project else found
 
     def _find_name(
         self, labels: Labels, asker: DnsClient, lookup: _ServiceLookupFn
@@ -384,12 +420,66 @@ class Zone:
         if entries:
             return entries
         keys.add(alias_key(text))
-        others: dict[ServiceKey, ServiceEntry] = {}
-        for network in asker.networks or ():
-            others.update(
-                (entry.key, entry) for entry in self._index.find_on_network(network, text)
-            )
-        return [others[key] for key in sorted(others)]
+        others = self._index.find_on_networks(asker.networks or (), text)
+        return [] if others and self._has_container_named(text, asker, keys) else others
+
+    def _has_container_named(self, text: str, asker: DnsClient, keys: set[str]) -> bool:
+        """Return whether the client's project has this `hostname:` or Compose container name."""
+        names = [tag_hostname(text)]
+        stem, slot = split_slot_suffix(text)
+        if slot and stem.startswith(f"{asker.project}-"):
+            names.append(tag_stem(stem))
+        keys.update(name_key(name, asker.project) for name in names)
+        return any(
+            _is_service_visible(entry, asker)
+            for name in names
+            for entry in self._index.find_by_name(asker.project, name)
+        )
+
+    def _find_containers(
+        self, text: str, project: str, asker: DnsClient, *, is_qualified: bool = False
+    ) -> LookupResult:
+        """Look up a host name, `web-1` or `shop-web-1`: in a project, then on shared networks."""
+        stem, slot = split_slot_suffix(text)
+        names = [(tag_hostname(text), 0), *([(tag_stem(stem), slot)] if slot else [])]
+        may_shadow = is_qualified or "." in text or "_" in text
+        keys: set[str] = set()
+        for is_shared, (name, number) in itertools.product((False, True), names):
+            if not is_shared:
+                keys.add(name_key(name, project))
+                entries = self._index.find_by_name(project, name)
+            elif project == asker.project:
+                keys.add(alias_key(name))
+                entries = self._index.find_on_networks(asker.networks or (), name)
+            else:
+                break
+            matches = [
+                match
+                for entry in (_drop_other_tenants(entries, asker) if may_shadow else entries)
+                if _is_service_visible(entry, asker)
+                and (match := _match_containers(entry, entry.endpoints, number or text, asker))
+            ]
+            if matches:
+                return _build_containers_result(matches, asker, keys)
+        return LookupResult(frozenset(keys), exists=False)
+
+    def _find_on_network(self, text: str, network: str, asker: DnsClient) -> LookupResult:
+        """Look up `NAME.network`, as for a client that is only on that network."""
+
+        def lookup(
+            name: str, project: str, client: DnsClient, keys: set[str]
+        ) -> list[ServiceEntry]:
+            entries = self._lookup_services(name, project, client, keys)
+            entries = entries or self._lookup_swarm_name(name, project, client, keys)
+            return _drop_other_tenants(entries, client)
+
+        client = dataclasses.replace(asker, networks=frozenset((network,)), links=())
+        found = self._find_in_project(tuple(text.split(".")), asker.project, client, lookup)
+        if found.exists:
+            return found
+        return _fall_back(
+            found, self._find_containers(text, asker.project, client, is_qualified=True)
+        )
 
     def _lookup_swarm_name(
         self, text: str, project: str, asker: DnsClient, keys: set[str]
@@ -438,6 +528,48 @@ class Zone:
                 keys, name=labels, ptr_targets=(node_fqdn(member.name),), is_node_name=True
             )
         return LookupResult(keys, is_authoritative=False, exists=False, name=labels)
+
+
+def _fall_back(missing: LookupResult, fallback: LookupResult) -> LookupResult:
+    """Return the second of two lookups if it found the name, with the keys of both."""
+    result = fallback if fallback.exists else missing
+    return dataclasses.replace(result, zone_keys=missing.zone_keys | fallback.zone_keys)
+
+
+def _drop_other_tenants(entries: list[ServiceEntry], asker: DnsClient) -> list[ServiceEntry]:
+    return [
+        entry for entry in entries if not entry.is_confined or entry.key.project == asker.project
+    ]
+
+
+def _put_client_first(found: LookupResult, text: str, short: str, asker: DnsClient) -> LookupResult:
+    """Resolve a container's own names to itself, even before its endpoint is published.
+
+    Args:
+        short: `text` without a network's name at its end.
+    """
+    replica = asker.replica
+    if replica is None:
+        return found
+    own = ServiceKey(asker.project, asker.service)
+    if text not in asker.own_names:
+        stem, slot = split_slot_suffix(short)
+        is_container_name = stem == f"{own.project}-{own.service.lower()}"
+        if not is_container_name and short not in asker.own_names:
+            return found
+        is_taken = found.exists and all(match.service != own for match in found.matched_services)
+        if is_taken or (is_container_name and slot != replica.slot):
+            # Not forwarded: the replicas would share the cached miss, also the one of that name.
+            return dataclasses.replace(found, is_authoritative=True, is_per_replica=True)
+    addresses = list(replica.addresses)
+    for match in found.matched_services:
+        views = match.selection.used
+        if match.service == own:  # without the container that this one replaces
+            peers = (view for view in views if view.endpoint.slot.slot != replica.slot)
+            addresses += _endpoint_addresses(peers, asker)
+        else:
+            addresses += [match.vip] if match.vip else _endpoint_addresses(views, asker)
+    return LookupResult(found.zone_keys, addresses=tuple(addresses), is_per_replica=True)
 
 
 def _member_precedence(member: Member) -> tuple[bool, int]:
@@ -554,20 +686,32 @@ def _build_tasks_result(
 def _build_slot_result(
     entries: list[ServiceEntry], text: str, slot: int, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
-    matches: list[ServiceMatch] = []
-    for entry in entries:
-        views = _endpoints_for_name(entry, text, asker)
-        slot_selection = _select_endpoints(
-            entry, (v for v in views if v.endpoint.slot.slot == slot), asker
-        )
-        if any(judged.reason != OTHER_NETWORK_REASON for judged in slot_selection.decisions):
-            matches.append(
-                ServiceMatch(
-                    entry.key,
-                    "",
-                    _drop_if_node_lost(slot_selection, _select_endpoints(entry, views, asker)),
-                )
-            )
+    matches = (
+        _match_containers(entry, _endpoints_for_name(entry, text, asker), slot, asker)
+        for entry in entries
+    )
+    return _build_containers_result([match for match in matches if match], asker, keys)
+
+
+def _match_containers(
+    entry: ServiceEntry, views: tuple[EndpointView, ...], name: int | str, asker: DnsClient
+) -> ServiceMatch | None:
+    """Select the endpoints with a slot or a host name; None: the client sees no such endpoint."""
+    if isinstance(name, int):
+        named = [view for view in views if view.endpoint.slot.slot == name]
+    else:
+        named = [view for view in views if read_hostname(view.endpoint) == name]
+    selection = _select_endpoints(entry, named, asker)
+    if all(judged.reason == OTHER_NETWORK_REASON for judged in selection.decisions):
+        return None
+    return ServiceMatch(
+        entry.key, "", _drop_if_node_lost(selection, _select_endpoints(entry, views, asker))
+    )
+
+
+def _build_containers_result(
+    matches: list[ServiceMatch], asker: DnsClient, keys: set[str]
+) -> LookupResult:
     if not matches:
         return LookupResult(frozenset(keys), exists=False)
     addresses = [a for match in matches for a in _endpoint_addresses(match.selection.used, asker)]

@@ -102,6 +102,11 @@ async def _get_item_or_raise(
 
 
 async def _serve_exec(node: Node, relay: Relay, start: ExecStart) -> None:
+    if start.attach:
+        from dray.node.features.containers.attach import serve_attach
+
+        await serve_attach(node, relay, start)
+        return
     state = node.agent.tasks.find_running(start.target)
     size = start.size
     request = ExecRequest(

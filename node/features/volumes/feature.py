@@ -111,7 +111,8 @@ async def _open_copy_target(node: Node, options: CopyOptions) -> AsyncIterator[t
         NotFound: There is none, or the project has no such volume.
     """
     if options.volume is None:
-        yield node.agent.tasks.find_running(options.target).container_id, options.path
+        state = node.agent.tasks.find_running(options.target, with_exited=True)
+        yield state.container_id, options.path
         return
     await node.volume_transfers.check_project_owns_volume(options.volume)
     with node.volume_transfers.lock(options.volume.name):

@@ -111,6 +111,7 @@ from dray.node.runtime.interface import (
     LocalLayers,
     LogChunk,
     LogQuery,
+    ProcessStreams,
     PullProgress,
     PullResult,
     RefusalKind,
@@ -594,6 +595,14 @@ class DockerRuntime:
         """Return whether rotation may have dropped lines of a container's log."""
         details = await self._inspect_raw(container_id)
         return details is not None and await is_log_rotated(self._client, details)
+
+    def attach(
+        self, container_id: str, *, tty: bool
+    ) -> AbstractAsyncContextManager[ProcessStreams]:
+        """Connect to a container's main process."""
+        from dray.node.runtime.docker.attach import open_attachment
+
+        return open_attachment(self._client, container_id, tty=tty)
 
     def exec(
         self, container_id: str, request: ExecRequest

@@ -204,6 +204,19 @@ def _split_line(origin: LogStream, unix_ns: int, data: bytes) -> list[LogChunk]:
 # ---- exec ----------------------------------------------------------------------------------------
 
 
+async def read_output(stream: EngineStream, *, tty: bool) -> AsyncIterator[tuple[LogStream, bytes]]:
+    """Yield a process's output, which is multiplexed unless it has a terminal."""
+    if tty:
+        while piece := await stream.read():
+            yield LogStream.STDOUT, piece
+    else:
+        while (head := await stream.read_frame_header()) is not None:
+            number, remaining = head
+            while remaining > 0 and (piece := await stream.read(min(remaining, CHUNK_BYTES_MAX))):
+                remaining -= len(piece)
+                yield _LOG_STREAM_BY_NUMBER.get(number, LogStream.STDERR), piece
+
+
 class DockerExec:
     """A command that runs inside a container; an `ExecSession`."""
 
@@ -218,17 +231,8 @@ class DockerExec:
 
     async def output(self) -> AsyncIterator[tuple[LogStream, bytes]]:
         """Yield output as it comes, in order, until the command ends."""
-        if self._tty:
-            while piece := await self._stream.read():
-                yield LogStream.STDOUT, piece
-        else:
-            while (head := await self._stream.read_frame_header()) is not None:
-                number, remaining = head
-                while remaining > 0 and (
-                    piece := await self._stream.read(min(remaining, CHUNK_BYTES_MAX))
-                ):
-                    remaining -= len(piece)
-                    yield _LOG_STREAM_BY_NUMBER.get(number, LogStream.STDERR), piece
+        async for piece in read_output(self._stream, tty=self._tty):
+            yield piece
         self._output_ended.set()
 
     async def write(self, data: bytes) -> None:

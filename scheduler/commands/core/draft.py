@@ -36,6 +36,7 @@ class WriteContext:
         git_commit: The commit that a sync deploys; empty: the write is not a sync's.
         extra_put: Returns a value to commit with a project's write, from the resulting snapshot.
         data_snapshot_id: The snapshot of the project's volumes from before an apply; empty: none.
+        stop_grace_s: The grace period of the tasks that it stops; None: their own.
     """
 
     request_id: RequestId
@@ -49,6 +50,7 @@ class WriteContext:
     git_commit: str = ""
     extra_put: Callable[[Snapshot], Put] | None = None
     data_snapshot_id: str = ""
+    stop_grace_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
 from dray.cluster.revisions import build_rollback_spec, choose_rollback_revision
+from dray.compose.changes.diff import RESTART_PATH
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     JOB_KINDS,
@@ -93,7 +94,7 @@ class ApplyRequest:
         remove_absent_services: Remove services that the project no longer has.
         force_replace: Replace unchanged tasks too.
         is_partial: Everything that `spec` does not mention stays as it is.
-        removed_paths: For a partial apply, what to remove, such as "services.web" or "secrets.pw".
+        removed_paths: What to remove: "services.web", or in a partial apply also "secrets.pw".
         reverted_from: If it undoes an apply, the restored revisions by service; else None.
         source: The files that `spec` was loaded from; None: the stored source stays.
         orphans: The deployed services that those files do not have; empty if unknown.
@@ -448,7 +449,8 @@ def _service_edit(
         kind = ChangeKind.REPLACED
         # Swarm API clients choose the number, and expect to read it back.
         service = _with_force_counter(service, max(service.task.force, old.spec.task.force + 1))
-    return ServiceEdit(kind, service, changes, is_restart=effect is None)
+    is_restart = effect is None or [change.path for change in changes] == [RESTART_PATH]
+    return ServiceEdit(kind, service, changes, is_restart=is_restart)
 
 
 def _has_same_task_spec(service: ServiceSpec, old: ServiceSpec) -> bool:
@@ -546,11 +548,18 @@ def _merged_contents(
 
 
 def remove_project(
-    snapshot: Snapshot, project: str, call: WriteContext, *, remove_volumes: bool, tasks: int = 0
+    snapshot: Snapshot,
+    project: str,
+    call: WriteContext,
+    *,
+    remove_volumes: bool,
+    keep_volumes: frozenset[str] = frozenset(),
+    tasks: int = 0,
 ) -> Draft:
     """Remove all services of a project; its record is deleted when its last task has stopped.
 
     Args:
+        keep_volumes: The keys of volumes that stay despite `remove_volumes`.
         tasks: How many tasks it has, for the reply.
 
     Raises:
@@ -558,6 +567,10 @@ def remove_project(
     """
     _load_project_for_write(snapshot, check_project_name(project), call)
     record = find_project(snapshot, project)
+    if keep_volumes:  # only declared volumes are removed
+        declared = tuple(volume for volume in record.spec.volumes if volume.key not in keep_volumes)
+        spec = dataclasses.replace(record.spec, volumes=declared)
+        record = dataclasses.replace(record, spec=spec)
     after = dataclasses.replace(
         record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
     )
@@ -576,9 +589,15 @@ def remove_project(
 
 
 def scale_services(
-    snapshot: Snapshot, project: str, replicas: Mapping[str, int], call: WriteContext
+    snapshot: Snapshot,
+    project: str,
+    replicas: Mapping[str, int],
+    call: WriteContext,
+    *,
+    is_stop: bool = False,
+    stays_stopped: bool = False,
 ) -> Draft:
-    """Change the numbers of replicas.
+    """Change the numbers of replicas; with `is_stop`, remember those that become 0.
 
     Raises:
         DrayError: A service does not exist or cannot be scaled, or a number is out of range.
@@ -597,7 +616,14 @@ def scale_services(
             edits[name] = ServiceEdit(ChangeKind.UNCHANGED)
         else:
             change = SpecChange("deploy.replicas", str(old.mode.replicas), str(wanted))
-            edits[name] = ServiceEdit(ChangeKind.UPDATED, spec, (change,))
+            stopped = old.mode.replicas if is_stop and not wanted else 0
+            edits[name] = ServiceEdit(
+                ChangeKind.UPDATED,
+                spec,
+                (change,),
+                stopped_replicas=stopped,
+                stays_stopped=stays_stopped,
+            )
     return project_draft(
         snapshot, call, record, edits, _services_reply_maker(ScaleServicesResponse)
     )
@@ -623,7 +649,12 @@ def _check_scalable(spec: ServiceSpec, replicas: int) -> None:
 
 
 def restart_services(
-    snapshot: Snapshot, project: str, services: Sequence[str], call: WriteContext
+    snapshot: Snapshot,
+    project: str,
+    services: Sequence[str],
+    call: WriteContext,
+    *,
+    skip_dependents: bool = False,
 ) -> Draft:
     """Replace all tasks by new ones of the spec that they run; no service named: of all.
 
@@ -641,9 +672,11 @@ def restart_services(
         if run is not None:
             raise InvalidRequest(f"{name} is a run of a job", hint=f"start {run.job} again instead")
     named = set(services) or set(specs)
+    if not skip_dependents:
+        named |= _dependents_to_restart(specs.values(), named)
     edits = {
         name: _restart_edit(snapshot, record, find_service(snapshot, project, name))
-        for name in named | _dependents_to_restart(specs.values(), named)
+        for name in named
     }
     reply_of = _services_reply_maker(RestartServicesResponse)
     if any(edit.reverted_from for edit in edits.values()):

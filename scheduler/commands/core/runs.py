@@ -7,8 +7,16 @@ from typing import Final
 
 from dray.convert.wire import SERVICE_SPEC_BYTES_MAX
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, ResourceExhausted
-from dray.model import JobRun, ServiceKey, ServiceRecord, StoreRevision
-from dray.names import check_label
+from dray.model import (
+    JobRun,
+    ProjectSpec,
+    ServiceKey,
+    ServiceRecord,
+    ServiceRevision,
+    ServiceSpec,
+    StoreRevision,
+)
+from dray.names import check_label, check_service_name
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, find_tenant
 from dray.scheduler.access.core.policy.limits import (
     check_max_limits,
@@ -17,12 +25,29 @@ from dray.scheduler.access.core.policy.limits import (
 )
 from dray.scheduler.access.core.task_rights import assign_socket_users
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
+from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
+from dray.scheduler.commands.core.rules.image_pins import with_image_pins
 from dray.scheduler.commands.core.rules.quotas import check_quota
 from dray.scheduler.commands.core.rules.writers import check_database_servers
-from dray.scheduler.planning.jobs.runs import apply_run_options, build_run_service, next_run_number
-from dray.scheduler.state.core.lookup import find_project, find_service, refuse_if_unreadable
+from dray.scheduler.planning.jobs.runs import (
+    apply_run_options,
+    build_run_service,
+    expose_run,
+    next_run_number,
+)
+from dray.scheduler.state.core.lookup import (
+    find_project,
+    find_service,
+    refuse_if_unreadable,
+    services_of,
+)
 from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.keys import project_key, service_key, user_key
+from dray.scheduler.store.core.keys import (
+    PUBLISHED_PORTS_GUARD_KEY,
+    project_key,
+    service_key,
+    user_key,
+)
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Operation, Put
 from dray.views import RunOptions, RunServiceResponse, StopRunResponse
@@ -42,34 +67,20 @@ def run_service(
     refuse_if_unreadable(snapshot, project=project)
     if find_project(snapshot, project).is_removing:
         raise FailedPrecondition(f"project {project} is being removed", hint="deploy it again")
-    record = find_service(snapshot, project, service)
+    record = _choose_record(snapshot, ServiceKey(project, service), options, call)
     revision = snapshot.mod_revisions.get(project_key(project), StoreRevision(0))
     check_revision(f"project {project}", call.if_revision, revision)
-    if record.spec.dray.run is not None:
-        raise InvalidRequest(f"{service} is itself a run", hint=f"run {record.spec.dray.run.job}")
     _check_options(snapshot, project, options)
-    if tenant := find_tenant(snapshot, call.user):
-        policy = TenantPolicy(snapshot, tenant, project, call.revisions_in_use)
-        policy.check_service(apply_run_options(record.spec, options), "run")
-        check_max_limits(tenant, record.spec)
-        tenants = list_tenants(snapshot, project)
-        confinement = decide_confinement(record.spec, record, tenant, tenants)
-        record = dataclasses.replace(record, confinement=confinement)
     job = ServiceKey(project, service)
     _check_concurrent_runs(snapshot, job)
-    run = JobRun(service, next_run_number(snapshot, job))
-    requested = dataclasses.replace(
-        record, spec=apply_run_options(record.spec, options), by=call.user
-    )
-    requested = assign_socket_users(snapshot, requested, (record,), call.task_id)
-    run_record = dataclasses.replace(
-        build_run_service(requested, run, call.now_unix_s), request_id=call.request_id
-    )
-    task = dataclasses.replace(run_record.spec.task, container_name=options.name)
-    run_record = dataclasses.replace(
-        run_record, spec=dataclasses.replace(run_record.spec, task=task)
-    )
-    key = ServiceKey(project, run_record.spec.name)
+    number, is_standalone = next_run_number(snapshot, job), job not in snapshot.services
+    run = JobRun(service, number, is_attached=options.attach, is_standalone=is_standalone)
+    run_record = build_run_service(record, run, call.now_unix_s)
+    spec = expose_run(run_record.spec, record.spec, options)
+    if options.spec or options.with_ports or options.with_aliases or options.labels:
+        spec = _check_as_deployment(snapshot, project, spec, call)
+    run_record = dataclasses.replace(run_record, spec=spec, request_id=call.request_id)
+    key = ServiceKey(project, spec.name)
     after = dataclasses.replace(snapshot, services={**snapshot.services, key: run_record})
     check_database_servers(snapshot, after, project)
     compares = [Compare(project_key(project), CompareField.MOD_REVISION, revision)]
@@ -78,9 +89,53 @@ def run_service(
     if check_quota(snapshot, after, project, user) and user is not None:
         operations.append(Put(user_key(user.name), encode(user)))
         compares.append(_compare_unchanged(snapshot, user_key(user.name)))
+    if spec.ports:
+        operations.append(Put(PUBLISHED_PORTS_GUARD_KEY, project.encode()))
+        compares.append(_compare_unchanged(snapshot, PUBLISHED_PORTS_GUARD_KEY))
     compares.append(_compare_unchanged(snapshot, service_key(key)))
     reply = RunServiceResponse(run=run_record.spec.name, number=run.number)
     return Draft(tuple(compares), tuple(operations), after, reply, project)
+
+
+def _choose_record(
+    snapshot: Snapshot, job: ServiceKey, options: RunOptions, call: WriteContext
+) -> ServiceRecord:
+    """Return what to run, with the options applied and with the caller's confinement."""
+    deployed = snapshot.services.get(job)
+    if options.spec is None:
+        record = find_service(snapshot, job.project, job.service)
+    elif check_service_name(options.spec.name) != job.service:
+        text = f"the spec is that of {options.spec.name}, not of {job.service[:100]}"
+        raise InvalidRequest(text, context={"field": "options.spec.name"})
+    else:
+        wanted = ProjectSpec(job.project, services=(options.spec,))
+        (spec,) = with_image_pins(wanted, services_of(snapshot, job.project)).services
+        record = ServiceRecord(
+            job.project, spec, ServiceRevision(1), call.now_unix_s, call.request_id
+        )
+    if run := (deployed or record).spec.dray.run:
+        raise InvalidRequest(f"{job.service} is itself a run", hint=f"run {run.job}")
+    spec, confinement = apply_run_options(record.spec, options), record.confinement
+    if tenant := find_tenant(snapshot, call.user):
+        TenantPolicy(snapshot, tenant, job.project, call.revisions_in_use).check_service(
+            spec, "run"
+        )
+        check_max_limits(tenant, spec)
+    if tenant or options.spec:
+        tenants = list_tenants(snapshot, job.project)
+        confinement = decide_confinement(record.spec, deployed, tenant, tenants)
+    record = dataclasses.replace(record, spec=spec, by=call.user, confinement=confinement)
+    return assign_socket_users(snapshot, record, (deployed,), call.task_id)
+
+
+def _check_as_deployment(
+    snapshot: Snapshot, project: str, run: ServiceSpec, call: WriteContext
+) -> ServiceSpec:
+    """Refuse a run that could not be deployed as a job; return it with its ports assigned."""
+    job = dataclasses.replace(run, dray=dataclasses.replace(run.dray, run=None))
+    wanted = ApplyRequest(ProjectSpec(project, services=(job,)), is_partial=True)
+    after = apply_project(snapshot, wanted, call).snapshot_after
+    return dataclasses.replace(run, ports=after.services[ServiceKey(project, run.name)].spec.ports)
 
 
 def stop_run(snapshot: Snapshot, project: str, name: str, call: WriteContext) -> Draft:

@@ -96,6 +96,8 @@ class ServiceEdit:
         changes: What differs, for the reply.
         reverted_from: The older revision that comes back; 0: none.
         is_restart: It has the content of the last one.
+        stopped_replicas: As in `ServiceRecord`; a service that was stopped keeps its own.
+        stays_stopped: Likewise; read only if the edit removes the last replica.
     """
 
     kind: ChangeKind
@@ -103,6 +105,8 @@ class ServiceEdit:
     changes: tuple[SpecChange, ...] = ()
     reverted_from: int = 0
     is_restart: bool = False
+    stopped_replicas: int = 0
+    stays_stopped: bool = True
 
 
 def project_draft(
@@ -188,6 +192,7 @@ class _ProjectWrite:
         last = max(self._last_revision_by_service.get(key.service, 0), old.revision if old else 0)
         number = self._last_revision_by_service[key.service] = ServiceRevision(last + 1)
         restored = self._snapshot.service_revision(key, ServiceRevision(edit.reverted_from))
+        stop = old if old and old.spec.is_stopped and spec.is_stopped else edit
         record = ServiceRecord(
             self._project,
             spec,
@@ -202,6 +207,8 @@ class _ProjectWrite:
             confinement=decide_confinement(
                 spec, restored or old, self._tenant, self._project_tenants
             ),
+            stopped_replicas=stop.stopped_replicas,
+            stays_stopped=old is not None and spec.is_stopped and stop.stays_stopped,
         )
         record = assign_socket_users(
             self._snapshot, record, (old, restored), self._write_context.task_id
@@ -303,8 +310,11 @@ class _ProjectWrite:
 
     def _with_metadata(self, record: ProjectRecord) -> ProjectRecord:
         """Return the project's record with its revision counters, times and call."""
+        stored = self._stored_project.counters if self._stored_project else ()
+        graces = {counter.service: counter.stop_grace_s for counter in stored}
+        graces |= {key.service: self._write_context.stop_grace_s for key in self._changed_services}
         counters = tuple(
-            RevisionCounter(name, ServiceRevision(number))
+            RevisionCounter(name, ServiceRevision(number), graces.get(name))
             for name, number in sorted(self._last_revision_by_service.items())
         )
         if len(counters) > REVISION_COUNTERS_MAX:

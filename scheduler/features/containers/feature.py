@@ -12,13 +12,7 @@ from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2, stream_pb2, types_pb2
 from dray.cluster.node_messages import OpenRelay
 from dray.convert import CHUNK_BYTES_MAX, from_proto, to_proto
-from dray.errors import (
-    DrayError,
-    FailedPrecondition,
-    InvalidRequest,
-    NotFound,
-    PeerMisbehaved,
-)
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PeerMisbehaved
 from dray.names import NodeId
 from dray.scheduler.access.core.permissions import Right
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, refuse_unmet_needs
@@ -58,6 +52,7 @@ PORT_MAX: Final = 65_535
 _STATES_WITH_CONTAINER: Final = frozenset(
     {SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.STOPPING}
 )
+_EXITED_STATES: Final = frozenset({SlotState.COMPLETED, SlotState.FAILED})
 _COMMAND_BYTES_MAX: Final = 131_072  # Linux's limit for one argument, applied to the whole command
 
 
@@ -92,12 +87,12 @@ class ContainerHandlers(RelayHandlers):
         """Run a command in a running container."""
         start = from_proto(opened.start, ExecStart, name="start")
         size_bytes = sum(len(word.encode()) for word in start.command)
-        if not start.command or size_bytes > _COMMAND_BYTES_MAX:
+        if not (start.command or start.attach) or size_bytes > _COMMAND_BYTES_MAX:
             raise InvalidRequest(
                 f"the command has {size_bytes} bytes; it must have 1 to {_COMMAND_BYTES_MAX}",
                 context={"field": "start.command"},
             )
-        assigned = self._resolve_running_task(start.target)
+        assigned = self._resolve_running_task(start.target, may_be_starting=start.attach)
         self._check_may_enter(opened, assigned)
         start = _pin_exec_to_task(start, assigned)
         self._check_access(opened, start)
@@ -190,7 +185,11 @@ class ContainerHandlers(RelayHandlers):
             snapshot, user = self._states.current().snapshot, parse_user_name(opened.header.caller)
             NameOwnership(snapshot, volume.project, user).check_volume_write(volume.name)
         if volume is None:
-            self._check_may_enter(opened, self._resolve_running_task(options.target))
+            assigned = self._resolve_running_task(options.target, with_exited=True)
+            self._check_may_enter(opened, assigned)
+            state = self._states.current()
+            if (report := state.task_view(assigned).observed) and report.next_attempt_unix_s:
+                _check_running(state, assigned, "the container")  # its restart would lose the copy
         self._check_access(opened, options)
         if volume is not None:
             snapshot = self._states.current().snapshot
@@ -226,7 +225,7 @@ class ContainerHandlers(RelayHandlers):
             resolved = dataclasses.replace(volume, made=made)
             node_id = find_node(snapshot, volume.node).node_id
             return node_id, dataclasses.replace(options, volume=resolved)
-        assigned = self._resolve_running_task(options.target)
+        assigned = self._resolve_running_task(options.target, with_exited=True)
         return assigned.node_id, dataclasses.replace(
             options, target=TaskTarget(assigned.task.task_id)
         )
@@ -241,8 +240,10 @@ class ContainerHandlers(RelayHandlers):
     def _check_access(self, request: Any, target: ExecStart | CopyOptions | PortTarget) -> None:
         _check_tenant_access(self._states.current(), self._find_tenant(request), target)
 
-    def _resolve_running_task(self, target: TaskTarget) -> AssignedTask:
-        """Return the running task that a target names.
+    def _resolve_running_task(
+        self, target: TaskTarget, *, with_exited: bool = False, may_be_starting: bool = False
+    ) -> AssignedTask:
+        """Return the running task that a target names; with `with_exited`, else one that exited.
 
         Raises:
             NotFound: There is none.
@@ -253,13 +254,16 @@ class ContainerHandlers(RelayHandlers):
             assigned = state.task_index.find_task(target.task_id)
             if assigned is None or target.project not in ("", assigned.task.slot.project):
                 raise NotFound(f"there is no task {target.task_id}", hint="see `dray ps`")
-            _check_running(state, assigned, f"task {target.task_id}")
+            if not (may_be_starting or (with_exited and _has_exited(state, assigned))):
+                _check_running(state, assigned, f"task {target.task_id}")
             return assigned
         find_service(state.snapshot, target.project, target.service)
-        return _running_task_of_slot(state, target)
+        return _running_task_of_slot(state, target, with_exited=with_exited)
 
 
-def _running_task_of_slot(state: ClusterState, target: TaskTarget) -> AssignedTask:
+def _running_task_of_slot(
+    state: ClusterState, target: TaskTarget, *, with_exited: bool
+) -> AssignedTask:
     """Return the running task of a slot, or of the lowest one that has one."""
     name = f"{target.project}/{target.service}"
     wanted = f"{name}.{target.slot}" if target.slot else name
@@ -273,9 +277,17 @@ def _running_task_of_slot(state: ClusterState, target: TaskTarget) -> AssignedTa
     for held in tasks:
         if state.task_view(held).state in _STATES_WITH_CONTAINER:
             return held
+    for held in tasks if with_exited else ():
+        if _has_exited(state, held):
+            return held
     if tasks:
         _check_running(state, tasks[0], wanted)
     raise NotFound(f"{wanted} has no task", hint="see `dray ps`")
+
+
+def _has_exited(state: ClusterState, assigned: AssignedTask) -> bool:
+    task = state.task_view(assigned)
+    return task.state in _EXITED_STATES and bool(task.observed and task.observed.container_id)
 
 
 def _check_running(state: ClusterState, assigned: AssignedTask, name: str) -> None:

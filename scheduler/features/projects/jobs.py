@@ -72,21 +72,25 @@ def _requested_job_keys(
     """Return the requested jobs, and services that have had a one-off run."""
     if request.project:
         find_project(state.snapshot, request.project)
-    for name in request.services:
-        find_service(state.snapshot, request.project, name)
     services, wanted = state.snapshot.services, frozenset(request.services)
     ran = {key for key, _ in state.snapshot.run_verdicts} | {
         ServiceKey(key.project, run.job)
         for key, record in services.items()
         if (run := record.spec.dray.run) is not None
     }
-    return sorted(
+    for name in request.services:
+        if ServiceKey(request.project, name) not in ran:
+            find_service(state.snapshot, request.project, name)
+    jobs = {
         key
         for key, record in services.items()
+        if record.spec.dray.run is None and record.spec.mode.kind in JOB_KINDS
+    }
+    return sorted(
+        key
+        for key in jobs | ran
         if (not request.project or key.project == request.project)
         and (not wanted or key.service in wanted)
-        and record.spec.dray.run is None
-        and (record.spec.mode.kind in JOB_KINDS or key in ran)
     )
 
 
@@ -110,11 +114,13 @@ class _JobRunIndex:
 
     def job_view(self, key: ServiceKey) -> Job:
         """Return the API's view of a job."""
-        record = self._state.snapshot.services[key]
-        dray, cron = record.spec.dray, self._state.snapshot.cron_verdicts.get(key)
         runs = [*map(self._run_from_service, self._active_runs.get(key, ()))]
         runs += map(self._run_from_verdict, self._finished_runs.get(key, ()))
         runs.sort(key=lambda run: run.number, reverse=True)  # a wrong clock may have dated some
+        record = self._state.snapshot.services.get(key)
+        if record is None:
+            return Job(key.project, key.service, runs=tuple(runs))
+        dray, cron = record.spec.dray, self._state.snapshot.cron_verdicts.get(key)
         if (
             record.spec.mode.kind in JOB_KINDS
             and not dray.schedule

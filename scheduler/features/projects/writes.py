@@ -195,7 +195,12 @@ class ProjectWriteHandlers(Handlers):
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.remove_project(
-                snapshot, request.project, call, remove_volumes=request.remove_volumes, tasks=tasks
+                snapshot,
+                request.project,
+                call,
+                remove_volumes=request.remove_volumes or bool(request.remove_volumes_except),
+                keep_volumes=frozenset(request.remove_volumes_except),
+                tasks=tasks,
             )
 
         return await self._writer.commit_or_dry_run(
@@ -212,7 +217,14 @@ class ProjectWriteHandlers(Handlers):
             replicas[scale.service] = scale.replicas
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return projects.scale_services(snapshot, request.project, replicas, call)
+            return projects.scale_services(
+                snapshot,
+                request.project,
+                replicas,
+                call,
+                is_stop=request.is_stop,
+                stays_stopped=request.stays_stopped,
+            )
 
         result = await self._writer.commit_or_dry_run(
             request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX
@@ -226,7 +238,9 @@ class ProjectWriteHandlers(Handlers):
         services = tuple(request.services)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return projects.restart_services(snapshot, request.project, services, call)
+            return projects.restart_services(
+                snapshot, request.project, services, call, skip_dependents=request.skip_dependents
+            )
 
         return await self._writer.commit_or_dry_run(
             request, draft, is_large=self._needs_thread(request.project)
@@ -235,12 +249,15 @@ class ProjectWriteHandlers(Handlers):
     @Rpc("RunService", Right.DEPLOY)
     async def run_service(self, request: cluster_pb2.RunServiceRequest) -> HandlerResult:
         """Start a run of a job, or a one-off run of a service."""
+        refuse_unknown_fields(request.options, name="options")
         options = from_proto(request.options, RunOptions, name="options")
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return runs.run_service(snapshot, request.project, request.service, options, call)
 
-        return await self._writer.commit_or_dry_run(request, draft)
+        return await self._writer.commit_or_dry_run(
+            request, draft, is_large=options.spec is not None or self._needs_thread(request.project)
+        )
 
     @Rpc("StopRun", Right.DEPLOY)
     async def stop_run(self, request: cluster_pb2.StopRunRequest) -> HandlerResult:

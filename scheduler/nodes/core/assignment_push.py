@@ -8,6 +8,7 @@ to tasks of the older one as well.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -23,12 +24,14 @@ from dray.model import (
     ServiceAddress,
     ServiceKey,
     ServiceRecord,
+    TaskSpecEntry,
     TrafficShare,
     VolumeSpec,
     keeps_data,
 )
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
+from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope, has_placeholders, value_scope
@@ -42,7 +45,14 @@ def build_assignment_push(snapshot: Snapshot, node_id: NodeId) -> AssignmentPush
     wanted = sorted({(task.slot.service_key, task.service_revision) for task in assignment.tasks})
     revisions = (snapshot.service_revision(key, revision) for key, revision in wanted)
     records = [record for record in revisions if record is not None]
-    specs = tuple(_with_in_place_changes(snapshot, record).spec_entry for record in records)
+    entries = (_with_in_place_changes(snapshot, record).spec_entry for record in records)
+    stopping = {(t.slot.service_key, t.service_revision) for t in assignment.tasks if t.stop}
+    specs = tuple(
+        _with_requested_grace(snapshot, entry)
+        if (entry.service, entry.service_revision) in stopping
+        else entry
+        for entry in entries
+    )
     with_specs = replace(assignment, specs=specs)
     return AssignmentPush(with_specs, _all_project_parts(snapshot, assignment, records))
 
@@ -54,6 +64,26 @@ def _with_in_place_changes(snapshot: Snapshot, record: ServiceRecord) -> Service
         return record
     is_same = newest.spec.keeps_tasks_of(record.spec)
     return replace(newest, revision=record.revision) if is_same else record
+
+
+def _with_requested_grace(snapshot: Snapshot, entry: TaskSpecEntry) -> TaskSpecEntry:
+    """Return a revision with the grace period of the write that ends its tasks (`dray stop -t`)."""
+    key = entry.service
+    project, newest = snapshot.projects.get(key.project), snapshot.services.get(key)
+    counters = project.counters if project else ()
+    index = bisect_left(counters, key.service, key=lambda counter: counter.service)
+    is_listed = index < len(counters) and counters[index].service == key.service
+    grace_s = counters[index].stop_grace_s if is_listed else None
+    if grace_s is None:
+        return entry
+    if newest is not None and not newest.spec.is_stopped:
+        # Tasks that the write has left running, or that a rollback has kept, have their own.
+        target = snapshot.service_revision(key, target_revision(newest, snapshot.rollouts.get(key)))
+        own = snapshot.service_revision(key, entry.service_revision)
+        if target is None or own is None or target.spec.keeps_tasks_of(own.spec):
+            return entry
+    container = replace(entry.template.container, stop_grace_s=grace_s)
+    return replace(entry, template=replace(entry.template, container=container))
 
 
 def _all_project_parts(

@@ -22,6 +22,7 @@ from dray.model import (
     ServiceRecord,
     ServiceRevision,
     ServiceSpec,
+    string_map,
 )
 from dray.names import run_name
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -94,6 +95,18 @@ def build_run_service(record: ServiceRecord, run: JobRun, now_unix_s: float) -> 
     )
 
 
+def expose_run(run: ServiceSpec, service: ServiceSpec, options: RunOptions) -> ServiceSpec:
+    """Give a run the name that the options ask for, and its service's aliases and ports."""
+    networks = run.task.networks
+    if options.with_aliases:
+        networks = tuple(
+            replace(network, aliases=tuple(sorted({service.name, *original.aliases})))
+            for network, original in zip(networks, service.task.networks, strict=True)
+        )
+    task = replace(run.task, container_name=options.name, networks=networks)
+    return replace(run, task=task, ports=service.ports if options.with_ports else ())
+
+
 def _with_scheduled_time_env_var(container: ContainerSpec, run: JobRun) -> ContainerSpec:
     """Add `DRAY_TICK` to a container's environment, unless the file or a user has set it."""
     is_named = any(variable.name == SCHEDULED_TIME_ENV_VAR for variable in container.environment)
@@ -136,6 +149,14 @@ def apply_run_options(spec: ServiceSpec, options: RunOptions) -> ServiceSpec:
         single_run = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
         extensions = replace(spec.dray, singleton=False)
         spec = replace(spec, mode=single_run, labels=(), dray=extensions)
+    changed = replace(
+        changed,
+        labels=string_map(dict(changed.labels) | dict(options.labels)),
+        tty=options.tty or (container.tty and not options.attach),
+        stdin_open=options.stdin or (container.stdin_open and not options.attach),
+    )
+    if options.attach:
+        spec = replace(spec, mode=ServiceMode(ServiceModeKind.REPLICATED_JOB, 1))
     never_restart = RestartPolicy(RestartCondition.NONE)
     return replace(
         spec,

@@ -287,6 +287,8 @@ def _describe_failed_condition(
             return f"it is {platform}; use an image for it, and set platform: {platform}"
         case RefusalReason.OUTDATED_NODE_VERSION:
             lacks = "run singletons" if group.spec.dray.singleton else "expand {{…}} placeholders"
+            if group.spec.dray.run is not None and group.spec.dray.run.is_attached:
+                lacks = "attach to a run"
             return f"it runs an older release, which cannot {lacks}; upgrade dray there"
         case RefusalReason.PINNED_ELSEWHERE if group.spec.mode.kind in GLOBAL_KINDS:
             return "this task of a global service belongs to another node"

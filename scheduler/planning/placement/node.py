@@ -77,6 +77,7 @@ class PlacementNode:
         engine_labels: Labels of its Docker Engine.
         supports_placeholders: It fills in placeholders of tasks.
         supports_singletons: It stops singletons before their lease expires.
+        supports_attach: It waits for the client of an attached run.
         availability: Whether an operator has paused or drained it; only for explanations.
         not_ready_reason: What else keeps new tasks away, such as "it is down"; only for
             explanations.
@@ -95,6 +96,7 @@ class PlacementNode:
     engine_labels: StringMap = ()
     supports_placeholders: bool = True
     supports_singletons: bool = True
+    supports_attach: bool = True
     availability: Availability = Availability.ACTIVE
     not_ready_reason: str = ""
 

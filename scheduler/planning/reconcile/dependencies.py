@@ -28,6 +28,7 @@ from dray.views import RolloutState
 
 WAIT_PREFIX = "waits for "
 _STARTED_STATES = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
+_FIRST_CHECK_PENDING = (1, AttemptState.RUNNING, Health.STARTING)
 _FAILED_ROLLOUT_STATES = frozenset(
     {RolloutState.PAUSED, RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK}
 )
@@ -113,6 +114,8 @@ def _first_unmet_dependency(
                 reason = _describe_pending_update(context, other, dependency, deployed)
             if not reason and not via:
                 reason = _describe_unmet_condition(context, key, dependency)
+            if not (reason or via or is_update) and deployed is not None:
+                reason = _describe_starting_replicas(context, key, dependency)
         if reason and (dependency.required or not _is_waiting_in_vain(context, key, other)):
             return f"{WAIT_PREFIX}{reason}" + (f" ({via} depends on it)" if via else "")
     return ""
@@ -193,6 +196,21 @@ def _describe_unmet_condition(
             "write condition: service_started"
         )
     return f"a task of {key.service} to run and its health check to succeed"
+
+
+def _describe_starting_replicas(
+    context: PlanningContext, key: ServiceKey, dependency: Dependency
+) -> str:
+    """Return the replicas whose first health check is undecided, in words; empty: none.
+
+    Those that fail, or have no node or image yet, hold nothing up: that might last forever.
+    """
+    is_starting = dependency.condition is DependencyCondition.HEALTHY and any(
+        (attempt.attempt, attempt.state, attempt.health) == _FIRST_CHECK_PENDING
+        for task in _live_tasks(context, key)
+        if (attempt := context.latest_attempt(task)) and not context.is_down(task.node_id)
+    )
+    return f"the other replicas of {key.service} to be healthy" if is_starting else ""
 
 
 def _meets_condition(

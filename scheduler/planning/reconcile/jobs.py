@@ -63,6 +63,8 @@ _LOG_NODES_MAX: Final = 100  # nodes that are recorded as having a run's logs
 _REPLACED_REASON: Final = "replaced by the next run"
 _SUPERSEDED_REASON: Final = "it made no progress, and the job has changed"
 _REMOVED_REASON: Final = "its job was removed"
+ATTACHED_PENDING_TIMEOUT_S: Final = 3_600.0  # only a node would notice that the client is gone
+_PENDING_REASON: Final = "it waited an hour for a node or a dependency"
 
 START_GRACE_S: Final = 15.0  # a slot may be without a container for this long before it is stuck
 _ACTIVE_ATTEMPT_STATES: Final = frozenset(
@@ -231,8 +233,15 @@ def plan_run(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -
     run = record.spec.dray.run
     assert run is not None, key
     plan = plan_service(context, key, record)
-    is_orphan = ServiceKey(key.project, run.job) not in context.snapshot.services
+    has_job = ServiceKey(key.project, run.job) in context.snapshot.services
+    is_orphan = not has_job and not run.is_standalone
     reason = _REMOVED_REASON if is_orphan else run.stopped
+    if run.is_attached and not reason and not context.assigned_tasks.get(key):
+        deadline_unix_s = record.created_unix_s + ATTACHED_PENDING_TIMEOUT_S
+        if context.now_unix_s < deadline_unix_s:
+            context.request_wakeup_at(deadline_unix_s)
+        else:
+            reason = _PENDING_REASON
     verdicts = context.snapshot.job_verdicts
     slots = [SlotKey(key.project, key.service, number) for number in _slot_numbers(context, record)]
     unfinished = [slot for slot in slots if slot not in verdicts]

@@ -18,6 +18,7 @@ Guarantees, whatever the input:
   that, and none runs on a stale copy (`stale_guard`). Services that share volumes get one node
   (`colocation_groups`). No task starts on data that its predecessor still writes (`succession`).
 - A scheduled job runs once for each scheduled time (`jobs`).
+- Services that stop together do so in reverse dependency order (`stop_order`).
 """
 
 from __future__ import annotations
@@ -49,6 +50,7 @@ from dray.scheduler.planning.reconcile.services import (
 )
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
 from dray.scheduler.planning.reconcile.stale_guard import StaleCopyGuard
+from dray.scheduler.planning.reconcile.stop_order import drop_early_stops
 from dray.scheduler.planning.reconcile.succession import wait_for_predecessors
 from dray.scheduler.planning.reconcile.verdicts import housekeeping_changes, store_key_of_change
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -112,7 +114,7 @@ def reconcile(
         notes += plan.notes
     context.current_project = ""
     stops += _stop_removed_services(context, removed_services)
-    stops.sort(key=lambda action: action.slot)
+    stops = sorted(drop_early_stops(context, stops), key=lambda action: action.slot)
     verdicts += housekeeping_changes(context)
     removed = plan_project_removals(context)
     verdicts += removed.verdicts

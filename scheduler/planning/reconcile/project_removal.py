@@ -120,8 +120,18 @@ def _plan_project_removal(
         changes: list[VerdictChange] = []
         for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
             is_doomed = _is_volume_to_be_removed(pin, doomed, templates)
-            changes += _pin_changes_after_removal(context, pin, is_doomed=is_doomed)
+            if is_doomed or not _is_undeclared_data(context, project, pin):
+                changes += _pin_changes_after_removal(context, pin, is_doomed=is_doomed)
         removals.verdicts += changes or [DeleteProject(name, "project removed")]
+
+
+def _is_undeclared_data(context: PlanningContext, project: ProjectRecord, pin: VolumePin) -> bool:
+    """Return whether a volume that the project no longer declares may exist, and needs its pin."""
+    if not pin.is_made or any(volume.name == pin.volume for volume in project.spec.volumes):
+        return False
+    node = context.node_observation(pin.node_id)
+    is_reported = node is not None and pin.volume in node.volumes
+    return is_reported or _is_volume_state_unknown(context, pin)
 
 
 def _is_volume_to_be_removed(

@@ -41,6 +41,7 @@ from dray.scheduler.store.core.records import (
 )
 
 _CLOCK_SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
+_STANDALONE_RESULT_TTL_S: Final = 86_400.0  # of a run whose service is not deployed
 _SUBJECT_DELETED_REASON: Final = "its subject is gone"
 
 
@@ -131,5 +132,10 @@ def _obsolete_job_records(context: PlanningContext) -> Iterable[VerdictChange]:
         if not is_scheduled and key.project not in unreadable:
             yield DeleteVerdict(cron_verdict, "it does not run by the clock")
     for (key, _), verdict in sorted(context.snapshot.run_verdicts.items()):
-        if key not in services and key.project not in unreadable:
+        is_kept = (
+            verdict.run.is_standalone
+            and key.project in context.snapshot.projects
+            and context.now_unix_s < verdict.ended_unix_s + _STANDALONE_RESULT_TTL_S
+        )
+        if key not in services and key.project not in unreadable and not is_kept:
             yield DeleteVerdict(verdict, _SUBJECT_DELETED_REASON)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, assert_never
 
+from dray.cluster.hooks import PRE_STOP_EVENT_REASON, PRE_STOP_REASON_PREFIX
 from dray.model import TERMINAL_ATTEMPT_STATES, EventKind, EventLevel, NodeCondition, SlotKey
 from dray.names import NodeId, slot_name
 from dray.scheduler.planning.placement import RefusalReason, UnplacedSlots
@@ -21,7 +22,7 @@ from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.round.anonymous_volumes import anonymous_volume_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
-from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep
+from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, RemoveTaskEdit
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import CronVerdict, RunVerdict
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
@@ -106,6 +107,7 @@ def task_action_events(
     snapshot = round_plan.snapshot
     homes = anonymous_volume_nodes(snapshot, round_plan.observed, round_plan.plan)
     for step in done:
+        yield from _list_hook_failures(round_plan, step)
         added = next((edit.node_id for edit in step.edits if isinstance(edit, AddTaskEdit)), None)
         action = step.action
         subject = _slot_display_name(action.slot)
@@ -136,6 +138,20 @@ def task_action_events(
         nodes = homes.get(action.slot, ())
         if added is not None and nodes and added != nodes[0]:
             yield _volume_left_behind_event(snapshot, action.slot, added, nodes)
+
+
+def _list_hook_failures(round_plan: RoundPlan, step: AssignmentStep) -> Iterator[EventDraft]:
+    """Yield a failed pre_stop hook along with its task's removal, which commands wait for."""
+    slot = step.action.slot
+    for task_id in (edit.task_id for edit in step.edits if isinstance(edit, RemoveTaskEdit)):
+        report = round_plan.observed.attempts.get(task_id)
+        if report is not None and report.reason.startswith(PRE_STOP_REASON_PREFIX):
+            subject = _slot_display_name(slot)
+            message = f"{subject} was stopped although its hook {report.reason}"
+            fields = (("service", slot.service), ("task_id", task_id))
+            yield EventDraft(
+                EventKind.TASK, EventLevel.WARNING, subject, message, PRE_STOP_EVENT_REASON, fields
+            )
 
 
 def _may_still_run(round_plan: RoundPlan, action: ForgetTask) -> bool:

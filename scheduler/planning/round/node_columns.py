@@ -254,6 +254,7 @@ def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNo
         () if info is None else info.engine_labels,
         supports_placeholders=info is None or info.knows_placeholders,
         supports_singletons=info is None or info.guards_singletons,
+        supports_attach=info is None or info.knows_attach,
         availability=inputs.record.availability,
         not_ready_reason=inputs.not_ready_reason,
     )

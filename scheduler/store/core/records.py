@@ -98,10 +98,11 @@ class KeyringRecord:
 
 @dataclass(frozen=True, slots=True)
 class RevisionCounter:
-    """The highest revision number that a service has had."""
+    """The highest revision number that a service has had, and its last write's grace period."""
 
     service: str
     service_revision: ServiceRevision
+    stop_grace_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -379,21 +379,27 @@ class RevisionCounter(_message.Message):
 
     SERVICE_FIELD_NUMBER: _builtins.int
     SERVICE_REVISION_FIELD_NUMBER: _builtins.int
+    STOP_GRACE_S_FIELD_NUMBER: _builtins.int
     service: _builtins.str
     """Name of the service."""
     service_revision: _builtins.int
     """Its highest revision number."""
+    stop_grace_s: _builtins.float
+    """The `stop_grace_s` of the last write of the service. Absent: it had none."""
     def __init__(
         self,
         *,
         service: _builtins.str = ...,
         service_revision: _builtins.int = ...,
+        stop_grace_s: _builtins.float | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_stop_grace_s", b"_stop_grace_s", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "service_revision", b"service_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_stop_grace_s", b"_stop_grace_s", "service", b"service", "service_revision", b"service_revision", "stop_grace_s", b"stop_grace_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__stop_grace_s: _TypeAlias = _typing.Literal["stop_grace_s"]  # noqa: Y015
+    _WhichOneofArgType__stop_grace_s: _TypeAlias = _typing.Literal["_stop_grace_s", b"_stop_grace_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__stop_grace_s) -> _WhichOneofReturnType__stop_grace_s | None: ...
 
 Global___RevisionCounter: _TypeAlias = RevisionCounter  # noqa: Y015
 

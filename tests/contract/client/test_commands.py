@@ -203,13 +203,14 @@ async def test_a_removal_says_what_it_waits_for() -> None:
         await made.assign({1: [a_task(1, a_slot(1)), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2)))
         made.lead()
-        status, _, err = await typed(made, "down", "-p", "shop", "--timeout", "1")
+        status, _, err = await typed(made, "down", "-p", "shop", "--timeout", "1s")
         assert status == ExitCode.TIMED_OUT
         assert err.startswith("project shop: 2 containers still stopping\n")
 
 
-async def test_where_ports_are_published() -> None:
+async def test_where_ports_are_published(monkeypatch: pytest.MonkeyPatch) -> None:
     """As `docker compose port` and `docker port` print it."""
+    monkeypatch.setattr("dray.cli.commands.port.START_TIMEOUT_S", 0.0)
     ports = (
         a_port(80, 8080),
         replace(a_port(53, 5353), protocol=PortProtocol.UDP, host_ip="::1"),

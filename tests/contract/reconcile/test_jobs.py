@@ -305,3 +305,16 @@ def test_a_global_run_waits_until_every_node_is_known() -> None:
     end_all(world)
     (verdict,) = ended(world)
     assert len(verdict.node_ids) == 2
+
+
+def test_an_attached_run_needs_no_service_and_waits_for_a_limited_time() -> None:
+    """Its client may be gone, and without a node nobody would notice."""
+    run = JobRun("dump", 1, is_attached=True, is_standalone=True)
+    world = World.of(build_run_service(a_job(), run, 1_000.0), nodes=0)
+    world.promotions["shop"] = ()  # gives the world a project, which keeps the result
+    go_on(world)
+    assert runs(world) == ["dump-run-1"]
+    world.now_unix_s += 61 * MINUTE_S
+    go_on(world)
+    assert runs(world) == []
+    assert [verdict.exit_code for verdict in ended(world)] == [143]

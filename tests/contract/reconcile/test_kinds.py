@@ -591,6 +591,19 @@ def test_a_service_begins_after_what_it_depends_on(
     assert world.plan().notes == ()
 
 
+@pytest.mark.parametrize("result", [Health.HEALTHY, Health.UNHEALTHY])
+def test_a_first_start_waits_for_the_check_of_every_replica(result: Health) -> None:
+    """A replica that fails its check holds nothing up while another one is healthy."""
+    web = replace(a_service("web"), depends_on=(Dependency("db", DependencyCondition.HEALTHY),))
+    world = World.of(a_record(web), a_record(a_service("db").scaled(2)))
+    world.carry_out(world.plan())
+    say(world, 1, AttemptState.RUNNING, health=Health.HEALTHY)
+    say(world, 2, AttemptState.RUNNING, health=Health.STARTING)
+    assert world.plan().actions == ()
+    say(world, 2, AttemptState.RUNNING, health=result)
+    assert [action.slot.service for action in world.plan().actions] == ["web"]
+
+
 @pytest.mark.parametrize("is_required", [True, False])
 def test_what_is_not_required_holds_back_until_it_has_failed(is_required: bool) -> None:
     """`required: false`: it is waited for while it may come to be, not after a failure."""

@@ -8,6 +8,7 @@ import json
 import platform
 import tarfile
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from hashlib import sha256
 
 import pytest
@@ -63,6 +64,18 @@ async def test_tail_since_and_until_choose_lines(rig: Rig) -> None:
         assert await _lines(runtime, container_id, until) == lines[:2]
         resumed = LogQuery(since_unix_ns=lines[-1].unix_ns, follow=True)
         assert await _lines(runtime, container_id, resumed) == []
+
+
+async def test_an_attached_container_gets_input_and_its_end(rig: Rig) -> None:
+    """The bytes pass unchanged in both directions."""
+    async with rig.runtime() as runtime:
+        request = replace(rig.request(rigs.COPIES, stdin_open=True), is_attached=True)
+        container_id = await created(runtime, request)
+        async with runtime.attach(container_id, tty=False) as streams:
+            await runtime.start(container_id)
+            await streams.write(bytes(range(256)))
+            await streams.close_input()
+            assert b"".join([data async for _, data in streams.output()]) == bytes(range(256))
 
 
 async def test_logs_tell_the_two_streams_apart(rig: Rig) -> None:

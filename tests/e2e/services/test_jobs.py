@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 from typing import Any, Final
@@ -73,3 +74,24 @@ def test_jobs(cluster: Cluster) -> None:
     assert cluster.dray("logs", "--no-log-prefix", "shop/migrate") == "tables made\n"
     name = f"shop/tick-run-{ended[0]['run']}"
     assert cluster.dray("logs", "--no-log-prefix", name) == "tick\n"
+
+
+@pytest.mark.timeout(300)
+def test_a_run_whose_client_dies_gets_no_end_of_input(cluster: Cluster) -> None:
+    """It would take half a dump for a whole one."""
+    cluster.up(COMPOSE.partition("  migrate:")[0])
+    reading, writing = os.pipe()
+    client = cluster.lab.host(1).popen(
+        [*DRAY, "run", "shop/web", "sh", "-c", "cat; echo whole"],
+        stdin=reading,
+        stdout=subprocess.PIPE,
+        environment=cluster.access,
+    )
+    os.close(reading)
+    with os.fdopen(writing, "wb", 0) as dump, client.stdout as lines:
+        dump.write(b"half\n")
+        assert lines.readline() == b"half\n"
+        client.send_signal(signal.SIGKILL)
+        client.wait(60)
+    cluster.wait(lambda: runs_of(cluster, "web")[0]["exit_code"] == 137, "the run is killed")
+    assert "whole" not in cluster.dray("logs", f"shop/web-run-{runs_of(cluster, 'web')[0]['run']}")

@@ -101,9 +101,9 @@ def test_no_verb_shows_the_help(capsys: Capture) -> None:
 @pytest.mark.parametrize(
     "arguments",
     [
-        ["--ansi", "never", "up"],
+        ["--parallel", "1", "up"],
         ["up", "-d", "--no-start"],
-        ["exec", "-d", "web", "ls"],
+        ["--dry-run", "exec", "web", "ls"],
         ["up", "--scale", "web"],
         ["versio"],
         ["star"],
@@ -193,7 +193,7 @@ def test_flags_of_everyday_scripts(arguments: list[str]) -> None:
     given, rest = _parser().parse_known_args(arguments)
     assert (given.verb, rest) == (arguments[0], [])
     if "--wait-timeout" in arguments:
-        assert given.timeout == 60
+        assert given.wait_timeout == 60
 
 
 def test_common_options_stand_before_and_after_the_verb() -> None:

@@ -46,7 +46,7 @@ COMMANDS: Final = (
     (("exec", "shop/web"), ExitCode.USAGE),
     (("events", "--tail", "0"), ExitCode.USAGE),
     (("nonsense",), ExitCode.USAGE),
-    (("up", "web", "--remove-orphans"), ExitCode.USAGE),
+    (("up", "--no-recreate", "--force-recreate"), ExitCode.USAGE),
     (("events", "--service", "web"), ExitCode.USAGE),
     (("exec", "-it", "shop/web"), ExitCode.USAGE),
     (("run", "-it"), ExitCode.USAGE),
@@ -63,7 +63,7 @@ COMMANDS: Final = (
     (("authority", "replace", "--force"), ExitCode.USAGE),
     (("user", "set", "eve"), ExitCode.USAGE),
     (("context", "use", "nowhere"), ExitCode.USAGE),
-    (("cp", "shop/web:/etc/hosts", "-"), ExitCode.USAGE),
+    (("exec", "--index", "-1", "shop/web", "ls"), ExitCode.USAGE),
 )
 
 

@@ -47,7 +47,8 @@ def test_bash_proposes_verbs_actions_and_their_options(
         (
             ("down", "-"),
             "--context --detach --env-file --file --help --host --insecure --profile"
-            " --project-directory --project-name --remove-orphans --timeout --volumes",
+            " --project-directory --project-name --remove-orphans --stop-timeout"
+            " --timeout --volumes",
         ),
         (("node", "o"), "orphans"),
         (("node", "orphans", "--"), "--format --help --remove"),

@@ -149,3 +149,16 @@ def test_json_keeps_dollar_signs_escaped(
         printed = capsys.readouterr().out
         assert json.loads(printed)["services"]["web"]["environment"] == {"PW": "pa$$word"}
         file.write_text(printed)
+
+
+def test_output_keeps_what_only_dray_uses(tmp_path: Path, capsys: Capture) -> None:
+    """Env files and unused resources are dropped, but not the certificate of a route."""
+    (tmp_path / "a").write_text("A=1")
+    route = {"host": "shop.test", "port": 80, "certificate": "pem"}
+    web = {"image": "x", "env_file": "a", "x-dray": {"ingress": [route]}}
+    secrets = {"pem": {"external": True}, "spare": {"file": "a"}}
+    (tmp_path / "c.yaml").write_text(json.dumps({"services": {"web": web}, "secrets": secrets}))
+    assert main(["config", "-f", str(tmp_path / "c.yaml")], {}) == ExitCode.CONVERGED
+    config = yaml.safe_load(capsys.readouterr().out)
+    assert list(config["secrets"]) == ["pem"]
+    assert config["services"]["web"].keys() & {"env_file", "environment"} == {"environment"}

@@ -418,10 +418,10 @@ def test_services_that_the_file_lacks_are_told_and_those_left_out_are_not() -> N
         ServiceChange("old", ChangeKind.KEPT, ServiceRevision(1)),
         ServiceChange("web", ChangeKind.CREATED, ServiceRevision(1)),
     ]
-    left = _warn_about_orphans(context, "shop", changes, {"web", "db"})
+    left = _warn_about_orphans(context, "shop", changes, {"old"})
     assert [each.service for each in left] == ["old", "web"]
     assert "does not have: old; they keep running" in err.getvalue()
-    assert _warn_about_orphans(context, "shop", changes[:1], {"web", "db"}) == []
+    assert _warn_about_orphans(context, "shop", changes[:1], {"old"}) == []
     assert err.getvalue().count("warning") == 1
 
 

@@ -91,6 +91,8 @@ def test_only_known_modules_write_unescaped_text() -> None:
         if any(word in path.read_text() for word in ("get_raw_stream(", "stdout.buffer"))
     }
     assert modules == {
+        "attached/output.py",
+        "commands/cp.py",
         "commands/logs.py",
         "console/render.py",
         "console/status_line.py",

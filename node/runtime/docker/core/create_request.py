@@ -70,6 +70,7 @@ Json: TypeAlias = "bool | int | float | str | Sequence[Json] | Mapping[str, Json
 JsonObject: TypeAlias = dict[str, Json]
 
 
+_MEMORY_BYTES_MIN: Final = 6 * 2**20
 _NS_PER_S: Final = 1_000_000_000
 _NANO_CPUS_PER_MILLI: Final = 1_000_000
 
@@ -109,7 +110,14 @@ def build_create_body(
         del host["NanoCpus"]  # more than all CPUs: no limit, and the engine would refuse it
     if default_pids and not spec.limits.pids:
         host["PidsLimit"] = default_pids
+    reserved_bytes = request.reserved_memory_bytes
+    if _MEMORY_BYTES_MIN <= reserved_bytes <= (spec.limits.memory_bytes or reserved_bytes):
+        host["MemoryReservation"] = reserved_bytes  # the engine refuses other values
     _add_network(body, host, request.network, api)
+    if request.network.nameserver:  # for configurations such as nginx's `resolver 127.0.0.11`
+        host["Dns"] = [request.network.nameserver, *spec.dns]
+        # Any option hides the host's `ndots`, with which Docker forwards no name without a dot.
+        host["DnsOptions"] = ["edns0"]
     if request.volumes_from:
         host["VolumesFrom"] = [request.volumes_from]
     body["HostConfig"] = host
@@ -204,6 +212,8 @@ def _build_container_config(
     if entrypoint is not None:
         # [""] clears it; [] would mean the image's.
         body["Entrypoint"] = list(entrypoint) or [""]
+    if request.is_attached:
+        body["StdinOnce"] = True
     if spec.command is not None:
         body["Cmd"] = list(spec.command)
     if spec.healthcheck is not None:
@@ -339,12 +349,13 @@ def _build_mount_fields(request: ContainerRequest, api: ApiVersion) -> JsonObjec
             binds.append(_format_legacy_bind(mount))
         else:
             mounts.append(_build_mount(mount, api))
-    files = list(request.files)
-    if request.network.resolv_conf:
-        files.append((request.network.resolv_conf, RESOLV_CONF))
+    files = [(source, target, True) for source, target in request.files]
+    if request.network.resolv_conf and RESOLV_CONF not in _list_mount_targets(request):
+        # As writable as Docker's own: VPN clients rewrite it.
+        files.append((request.network.resolv_conf, RESOLV_CONF, request.spec.security.read_only))
     mounts += [
-        {"Type": "bind", "Source": source, "Target": target, "ReadOnly": True}
-        for source, target in files
+        _drop_empty(Type="bind", Source=source, Target=target, ReadOnly=is_read_only or None)
+        for source, target, is_read_only in files
     ]
     return _drop_empty(Mounts=mounts or None, Binds=binds or None, Tmpfs=tmpfs)
 
@@ -593,13 +604,15 @@ def _bind_problems(mount: Mount, api: ApiVersion) -> Iterator[str]:
         yield "selinux cannot be combined with create_host_path: false"
 
 
-def _duplicate_target_problems(request: ContainerRequest) -> Iterator[str]:
+def _list_mount_targets(request: ContainerRequest) -> list[str]:
     targets = [mount.target for mount in request.spec.mounts]
     targets += [target for _, target in request.files]
-    if request.network.resolv_conf:
-        targets.append(RESOLV_CONF)
+    return [posixpath.normpath(target) for target in targets]
+
+
+def _duplicate_target_problems(request: ContainerRequest) -> Iterator[str]:
     seen: set[str] = set()
-    for target in (posixpath.normpath(target) for target in targets):
+    for target in _list_mount_targets(request):
         if target in seen:
             yield f"two file systems or files are mounted at {target}"
         seen.add(target)

@@ -299,7 +299,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     ),
     model.QueueTarget: _classify("command target"),  # runs in the service's own container
     model.Canary: _classify("steps pause_s error_percent"),
-    model.JobRun: _classify("job number due_unix_s stopped"),
+    model.JobRun: _classify("job number due_unix_s stopped is_attached is_standalone"),
     model.IngressRoute: _classify(
         "port scheme certificate strip_path body_bytes_max timeout_s sticky compress grpc "
         "shared_with",

@@ -109,10 +109,11 @@ def _add_users(view: ReplicationView, pins: Sequence[VolumePin], facts: Facts) -
         if view.condition_of(node_id) not in (NodeCondition.DOWN, NodeCondition.UNKNOWN)
     ]
     records = (snapshot.service_revision(t.slot.service_key, t.service_revision) for t in tasks)
-    grace_s = max((r.spec.task.container.stop_grace_s for r in records if r), default=0.0)
+    specs = (record.spec.task.container for record in records if record)
+    stop_s = max((spec.stop_grace_s * (3 if spec.pre_stop else 2) for spec in specs), default=0.0)
     user = f"{tasks[0].slot.project}/{tasks[0].slot.service}" if tasks else ""
     running = (snapshot.services.get(task.slot.service_key) for task in tasks if not task.stop)
     has_budget = any(r and r.spec.dray.unavailable_max is not None for r in running)
     if has_budget and pins[0].operation and pins[0].operation.step == Step.STOP:
         user += ", which waits for another replica to serve (x-dray.unavailable_max),"
-    return replace(facts, user=user, stop_timeout_s=2 * grace_s + STOP_MARGIN_S)
+    return replace(facts, user=user, stop_timeout_s=stop_s + STOP_MARGIN_S)

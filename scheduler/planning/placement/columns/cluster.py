@@ -369,6 +369,7 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
         node.engine_labels,
         node.supports_placeholders,
         node.supports_singletons,
+        node.supports_attach,
         node.availability,
     )
 

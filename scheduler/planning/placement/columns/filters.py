@@ -74,6 +74,9 @@ def _compute_condition_masks(
     if spec.dray.singleton:
         guarding = attributes.cached_node_mask("singletons", lambda node: node.supports_singletons)
         masks.append((RefusalReason.OUTDATED_NODE_VERSION, guarding))
+    if spec.dray.run is not None and spec.dray.run.is_attached:
+        attaching = attributes.cached_node_mask("attach", lambda node: node.supports_attach)
+        masks.append((RefusalReason.OUTDATED_NODE_VERSION, attaching))
     if not attributes.cached_node_mask("untainted", lambda node: not node.taints).all():
         tolerations = spec.dray.tolerations
         tolerated = attributes.cached_node_mask(

@@ -24,7 +24,7 @@ SERVERS = ("10.192.0.1",)
         (
             "# made by hand\nsearch a.example b.example\nnameserver 192.0.2.1 # one\n"
             "nameserver 2001:DB8::1\noptions edns0\n",
-            HostResolvConf(("192.0.2.1", "2001:db8::1"), ("a.example", "b.example")),
+            HostResolvConf(("192.0.2.1", "2001:db8::1"), ("a.example", "b.example"), ("edns0",)),
         ),
         ("nameserver\nnameserver x\nnameserver 192.0.2.1;\n", HostResolvConf(("192.0.2.1",))),
         ("nameserver 192.0.2.1\n" * 3, HostResolvConf(("192.0.2.1",))),
@@ -84,7 +84,7 @@ def test_both_libraries_wait_for_slow_answers() -> None:
 
 
 def test_what_the_service_names() -> None:
-    """Domains and options take the place of ours, "." means no domain; its servers come last."""
+    """Its domains and servers come after ours, without rotation; "." means no domain."""
     assert render_container_resolv_conf(
         SERVERS,
         "shop",
@@ -92,10 +92,19 @@ def test_what_the_service_names() -> None:
         dns_search=("a.example",),
         dns_opt=("ndots:3", "rotate"),
     ) == (
-        "nameserver 10.192.0.1\nnameserver 192.0.2.1\nnameserver 192.0.2.2\nsearch a.example\n"
-        "options timeout:5 timeout:1 attempts:5 ndots:3 rotate\n"
+        "nameserver 10.192.0.1\nnameserver 192.0.2.1\nnameserver 192.0.2.2\n"
+        "search shop.dray.internal dray.internal a.example\n"
+        "options timeout:5 timeout:1 attempts:5 ndots:3\n"
     )
     assert "search" not in render_container_resolv_conf(SERVERS, "shop", dns_search=(".",))
+
+
+def test_options_of_the_host() -> None:
+    """They apply unless the service has its own; systemd's `search .` is no domain."""
+    host = {"machine_search": (".",), "machine_options": ("ndots:2",)}
+    text = render_container_resolv_conf(SERVERS, "shop", **host)
+    assert text.endswith(" dray.internal\noptions timeout:5 timeout:1 attempts:5 ndots:2\n")
+    assert "ndots:1" in render_container_resolv_conf(SERVERS, "shop", dns_opt=("edns0",), **host)
 
 
 def test_as_long_as_everybody_reads() -> None:

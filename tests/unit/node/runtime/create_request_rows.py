@@ -443,6 +443,7 @@ ROWS = (
         ("HostConfig", "VolumesFrom"),
         ["c1"],
     ),
+    Row("request.is_attached", {"request_is_attached": True}, ("StdinOnce",), True),
     Row(
         "request.has_task_scoped_volumes",
         {"request_has_task_scoped_volumes": True},
@@ -486,6 +487,13 @@ ROWS = (
         ("HostConfig", "DeviceRequests"),
         [{"Driver": "", "Count": 0, "DeviceIDs": ["0"], "Capabilities": [[]], "Options": {}}],
     ),
+    Row(
+        "request.reserved_memory_bytes",
+        {"request_reserved_memory_bytes": 2**25},
+        ("HostConfig", "MemoryReservation"),
+        2**25,
+    ),
+    network("nameserver", ["10.0.0.1"], "HostConfig", "Dns", nameserver="10.0.0.1"),
     network("name", "dray", "HostConfig", "NetworkMode"),
     network(
         "ipv4_address",
@@ -516,7 +524,7 @@ ROWS = (
     ),
     network(
         "resolv_conf",
-        file_at("/etc/resolv.conf", Source="/n/resolv.conf", ReadOnly=True),
+        file_at("/etc/resolv.conf", Source="/n/resolv.conf"),
         "HostConfig",
         "Mounts",
         resolv_conf="/n/resolv.conf",

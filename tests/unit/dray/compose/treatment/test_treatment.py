@@ -93,14 +93,14 @@ def test_the_message_of_a_refusal(service: dict[str, Any], path: str, check_text
 
 
 def test_meaningless_keys_are_listed_with_their_reason(check_text) -> None:
-    """They are accepted, and said to have no effect; extensions only if they look like ours."""
+    """They are accepted, and said to have no effect; other tools' extensions are not listed."""
     config = a_config(
-        {"attach": False, "cpu_count": 2, "develop": {"watch": []}, "x-mine": 1, "x-dary": 1},
+        {"attach": False, "cpu_count": 2, "develop": {"watch": []}, "x-mine": 1},
         version="3",
     )
     result = project_of(config)
     assert result.unsupported_keys == ()
-    web = ("attach", "cpu_count", "develop", "x-dary")
+    web = ("attach", "cpu_count", "develop")
     assert [each.path for each in result.ignored_keys] == [
         *(f"services.web.{key}" for key in web),
         "version",

@@ -158,3 +158,10 @@ def test_anonymous_volumes_are_removed_with_their_project() -> None:
         VolumeRemoval(node_id(1), "shop", ("own",)),
     )
     assert plan_of(removing(with_volumes=False), observed).volume_removals == ()
+
+
+def test_a_volume_that_is_no_longer_declared_keeps_its_pin() -> None:
+    """Its data stays, so a service that mounts it again must not start empty on another node."""
+    snapshot = removing(pins=(replace(PIN, volume="shop_old", is_made=True),))
+    plan = plan_of(snapshot, having({"shop_old"}, set()))
+    assert [type(verdict) for verdict in plan.verdicts] == [DeleteProject]

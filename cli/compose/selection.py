@@ -1,0 +1,66 @@
+"""Narrows a canonical config to some services, and to the resources that services use."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from dray.errors import NotFound
+
+
+def select_services(config: Mapping[str, Any], names: Sequence[str]) -> dict[str, Any]:
+    """Return a config with only these services and their dependencies.
+
+    Raises:
+        NotFound: It lacks one of them.
+    """
+    services = config["services"]
+    if unknown := [name for name in names if name not in services]:
+        raise NotFound(f"there is no service {unknown[0]!r}", hint="see `dray config --services`")
+    selected, pending = set[str](), list(names)
+    while pending:
+        if (name := pending.pop()) in services and name not in selected:
+            selected.add(name)
+            pending += services[name].get("depends_on") or ()
+    return {**config, "services": {name: services[name] for name in sorted(selected)}}
+
+
+def drop_unused_resources(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a config without the networks, volumes, configs and secrets that no service uses.
+
+    Those with `x-dray` stay, and those that one names, such as the certificate of a route.
+    """
+    services = config["services"].values()
+    users = [*services, *(service["build"] for service in services if service.get("build"))]
+    settings = repr([owner.get("x-dray") for owner in (config, *services)])
+    named = set(re.findall(r"[\w.-]+", settings))
+    result = dict(config)
+    for section in ("networks", "volumes", "configs", "secrets"):
+        used = {
+            entry.get("source") if isinstance(entry, Mapping) else entry
+            for user in users
+            for entry in user.get(section) or ()
+        }
+        result[section] = {
+            key: value
+            for key, value in (config.get(section) or {}).items()
+            if key in used or key in named or "x-dray" in (value or ())
+        }
+        if not result[section]:
+            del result[section]
+    return result
+
+
+def shape_for_output(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a config in Compose's order of sections, without the env files that it has read."""
+    services = {
+        name: {
+            key: service[key]
+            for key in sorted(service, key=lambda key: key.replace("_", "~"))  # labels, label_file
+            if key != "env_file"
+        }
+        for name, service in config["services"].items()
+    }
+    sections = ("name", "services", "networks", "volumes", "secrets", "configs")
+    return {**{key: None for key in sections if key in config}, **config, "services": services}

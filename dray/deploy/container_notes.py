@@ -1,0 +1,116 @@
+"""Finds what a new service's containers would get under `docker compose`, and lack here."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import stat
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from dray.access.registry_logins import has_default_proxy
+from dray.compose import Loaded
+from dray.model import EndpointMode, ServiceSpec
+
+_DEFAULT_FILE_MODE: Final = 0o444
+_WRITE_BITS: Final = 0o222
+# Prometheus and HAProxy find each replica in the records of one name.
+_DISCOVERY_PATTERN: Final = re.compile(rb"dns_sd_configs|server-template")
+# Prometheus and log shippers write underscores for the dots.
+_LABEL_PATTERN: Final = re.compile(rb"com[._]docker[._]compose[._]")
+
+
+def list_container_warnings(
+    loaded: Loaded, deployed: Collection[str], environment: Mapping[str, str]
+) -> list[str]:
+    """Return warnings about the services that are not deployed yet; blocks."""
+    services = [service for service in loaded.project.services if service.name not in deployed]
+    return [
+        *_check_proxy(services, environment),
+        *_check_file_modes(services, loaded),
+        *_check_discovery(services, loaded),
+        *_check_empty_commands(services),
+        *_check_compose_labels(services, loaded),
+        *(
+            f"the replicas of {service.name} share its container_name as a DNS name"
+            for service in services
+            if service.task.container_name and service.mode.replicas > 1
+        ),
+    ]
+
+
+def _check_proxy(services: Sequence[ServiceSpec], environment: Mapping[str, str]) -> Iterator[str]:
+    sets_proxy = any(
+        variable.name.lower() in ("http_proxy", "https_proxy", "all_proxy")
+        for service in services
+        for variable in service.task.container.environment
+    )
+    if services and not sets_proxy and has_default_proxy(environment):
+        yield (
+            "containers do not get the proxies of Docker's config.json; "
+            "if they need them, set http_proxy, https_proxy and no_proxy under `environment`"
+        )
+
+
+def _check_empty_commands(services: Sequence[ServiceSpec]) -> Iterator[str]:
+    for service in services:
+        if service.task.container.command == () and service.task.container.entrypoint is None:
+            yield (
+                f"the empty command of {service.name} clears its image's, which `docker compose` "
+                "would run; to run it, remove `command`"
+            )
+
+
+def _check_file_modes(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+    for section in ("configs", "secrets"):
+        entries = loaded.config.get(section)
+        mounts = [mount for spec in services for mount in getattr(spec.task.container, section)]
+        sources = {mount.source for mount in mounts if mount.mode == _DEFAULT_FILE_MODE}
+        writable = {mount.source for mount in mounts if mount.mode & _WRITE_BITS}
+        for key, entry in entries.items() if isinstance(entries, dict) else ():
+            if key in writable and entry and not (entry.get("file") or entry.get("external")):
+                yield f"{section}.{key} is mounted read-only, whatever its mode; edit a copy of it"
+            if key in sources and entry and _is_executable(entry.get("file", "")):
+                yield (
+                    f"{section}.{key} is executable here, but not in containers; "
+                    "to run it, add `mode: 0555` where a service mounts it"
+                )
+
+
+def _is_executable(path: str) -> bool:
+    with contextlib.suppress(OSError):
+        return bool(os.stat(path).st_mode & stat.S_IXUSR)
+    return False
+
+
+def _check_discovery(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+    words = {
+        word
+        for config in loaded.project.configs
+        if _DISCOVERY_PATTERN.search(config.content)
+        for word in re.findall(rb"[\w.-]+", config.content)
+    }
+    for service in services:
+        name = service.name
+        is_balanced = service.mode.replicas > 1 and service.endpoint_mode is EndpointMode.VIP
+        if is_balanced and name.encode() in words and f"tasks.{name}".encode() not in words:
+            yield f"{name} resolves to one virtual IP; to discover its replicas, use tasks.{name}"
+
+
+def _check_compose_labels(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+    configs = {item.key for item in loaded.project.configs if _LABEL_PATTERN.search(item.content)}
+    for service in services:
+        container = service.task.container
+        settings = (
+            container.command,
+            container.entrypoint,
+            container.environment,
+            container.labels,
+        )
+        has_config = any(mount.source in configs for mount in container.configs)
+        if has_config or _LABEL_PATTERN.search(ascii(settings).encode()):
+            yield (
+                f"{service.name} mentions com.docker.compose.* labels, which dray does not set; "
+                "use dray.project, dray.service and dray.slot"
+            )

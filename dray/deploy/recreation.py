@@ -1,0 +1,65 @@
+"""Adjusts a project so that only the intended services get new containers. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import replace
+
+from dray.model import ProjectSpec, ServiceSpec
+from dray.views import ServiceChange
+
+
+def force_replacement(
+    project: ProjectSpec, deployed: ProjectSpec, names: Collection[str]
+) -> ProjectSpec:
+    """Return a project in which some deployed services are replaced even if they are unchanged."""
+    counters = {old.name: old.task.force + 1 for old in deployed.services if old.name in names}
+    services = tuple(
+        replace(spec, task=replace(spec.task, force=counters[spec.name]))
+        if spec.name in counters
+        else spec
+        for spec in project.services
+    )
+    return replace(project, services=services)
+
+
+def keep_deployed_services(project: ProjectSpec, deployed: ProjectSpec) -> ProjectSpec:
+    """Return a project whose deployed services change nothing but their number of replicas."""
+    stored = {old.name: old for old in deployed.services}
+    services = []
+    for spec in project.services:
+        old = stored.get(spec.name, spec)
+        services.append(old.scaled(spec.mode.replicas) if old.mode.kind is spec.mode.kind else old)
+    return replace(project, services=tuple(services))
+
+
+def omit_files_of_others(project: ProjectSpec, others: Iterable[ServiceSpec]) -> ProjectSpec:
+    """Leave out the configs and secrets that only services outside the deployment mount.
+
+    If a new content were stored now, their own deployment would see no change, and keep them.
+    """
+    omitted = _list_mounted_files(others) - _list_mounted_files(project.services)
+    return replace(
+        project,
+        configs=tuple(file for file in project.configs if f"configs.{file.key}" not in omitted),
+        secrets=tuple(file for file in project.secrets if f"secrets.{file.key}" not in omitted),
+    )
+
+
+def list_stale_file_warnings(
+    project: str, others: Iterable[ServiceSpec], changes: Sequence[ServiceChange]
+) -> list[str]:
+    """Return a warning for each service outside the deployment whose config or secret changed."""
+    paths = {difference.path for change in changes for difference in change.changes}
+    return [
+        f"{spec.name} still runs with the old {file}; run `dray restart {project}/{spec.name}`"
+        for spec in others
+        for file in sorted(_list_mounted_files([spec]))
+        if f"{file}.content" in paths
+    ]
+
+
+def _list_mounted_files(services: Iterable[ServiceSpec]) -> set[str]:
+    containers = [spec.task.container for spec in services]
+    configs = {f"configs.{mount.source}" for one in containers for mount in one.configs}
+    return configs | {f"secrets.{mount.source}" for one in containers for mount in one.secrets}

@@ -1,0 +1,157 @@
+"""Prepares the cluster for a run of a service as its Compose files describe it now."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from dray.client import Client, Write
+from dray.compose.mounts.local_mounts import MountSourceKind
+from dray.deploy.deployment import Deployment, add_source_position
+from dray.deploy.local_files import fetch_cluster_facts, read_mount_source
+from dray.deploy.notes import list_lifecycle_notes
+from dray.deploy.removed import retry_after_removal
+from dray.deploy.run_overrides import RunOverrides
+from dray.deploy.run_plan import plan_run
+from dray.deploy.source import describe_source_change
+from dray.errors import DrayError, NotFound
+from dray.model import (
+    ConstraintOp,
+    Mount,
+    MountKind,
+    PlacementConstraint,
+    ProjectSource,
+    ProjectSpec,
+    ServiceSpec,
+)
+from dray.views import ChangeKind, ServiceChange, SlotState
+
+_MAY_BE_HEALTHY: Final = (SlotState.STARTING, SlotState.RUNNING, SlotState.UNKNOWN)
+
+
+class RunDeployment(Deployment):
+    """A deployment of one service's dependencies and image, but not of the service.
+
+    Call `override`, `prepare`, `build_images` and `apply_dependencies` in that order.
+    """
+
+    def compare_source(self, deployed: ProjectSource | None) -> str:
+        """Return a sentence if the project was deployed from other files; else nothing."""
+        return describe_source_change(self.loaded.project.name, deployed, self._source)
+
+    async def override(self, client: Client, overrides: RunOverrides) -> bool:
+        """Apply flags to the service; return whether they tie the run to this host's node."""
+        project, (name,) = self.loaded.project, self._options.services
+        parsed = await asyncio.to_thread(overrides.parse, self._environment)
+        services = {service.name: service for service in project.services}
+        run = overrides.apply(services[name], parsed)
+        mounts = parsed.project.services[0].task.container.mounts
+        binds = [mount for mount in mounts if mount.kind is MountKind.BIND]
+        node: tuple[str, ...] = ()
+        if await asyncio.to_thread(any, map(_needs_this_host, binds)):
+            node = (await fetch_cluster_facts(client, None)).local_node_identifiers
+        if node:
+            here = PlacementConstraint("node.id", ConstraintOp.EQUAL, node[1])
+            constraints = (*run.placement.constraints, here)
+            run = replace(run, placement=replace(run.placement, constraints=constraints))
+        # `-v shop_data:/data` names the project's volume `data`.
+        keys = {volume.name: volume.key for volume in project.volumes}
+        keys |= {volume.key: volume.key for volume in project.volumes}
+        for volume in parsed.project.volumes:
+            if volume.key not in keys:  # as a volume of the project, `down -v` would delete it
+                raise NotFound(
+                    f"the file has no volume {volume.key}",
+                    hint="declare it under `volumes:`; `external: true` keeps it after `down`",
+                )
+        mounts = tuple(
+            replace(mount, source=keys.get(mount.source, mount.source))
+            for mount in run.task.container.mounts
+        )
+        container = replace(run.task.container, mounts=mounts)
+        services[name] = replace(run, task=replace(run.task, container=container))
+        self.loaded = replace(
+            self.loaded,
+            project=replace(project, services=tuple(services.values())),
+            local_sources=self.loaded.local_sources | {mount.source for mount in binds},
+        )
+        return bool(node)
+
+    def list_orphans(self) -> tuple[str, ...]:
+        """Return the deployed services that the files do not have."""
+        return self.loaded.list_orphans(self._deployed)
+
+    async def apply_dependencies(
+        self, client: Client, *, may_update: bool, remove_orphans: bool
+    ) -> tuple[ServiceSpec, tuple[ServiceChange, ...]]:
+        """Deploy what the run needs, without waiting; return its spec and what has changed."""
+        orphans = self.list_orphans()
+        try:
+            project, credentials = await self._send_images(client)
+            held = await self._hold_dependencies(client, project, credentials) if may_update else ()
+            plan = plan_run(
+                project, self._options.services[0], self._deployed, may_update=may_update, held=held
+            )
+            response = await retry_after_removal(
+                client,
+                self._output,
+                project.name,
+                self._options.timeout_s,
+                lambda: client.apply_project(
+                    plan.project,
+                    is_partial=True,
+                    removed=[f"services.{name}" for name in orphans if remove_orphans],
+                    registry_credentials=credentials,
+                    source=None if self._deployed else self._source,
+                    orphans=orphans,
+                ),
+            )
+        except DrayError as error:
+            add_source_position(error, self.loaded)
+            raise
+        for warning in response.header.warnings:
+            self._output.warn(f"warning: {warning}")
+        written = {spec.name: spec.mode.replicas for spec in project.services}
+        del written[self._options.services[0]]
+        for spec in self._deployed.services if self._deployed and may_update else ():
+            is_scaled = written.get(spec.name) not in (None, spec.mode.replicas)
+            if is_scaled and not (spec.is_stopped or spec.dray.autoscale):
+                self._output.warn(f"note: {spec.name} keeps its number of replicas as deployed")
+        for note in list_lifecycle_notes(self._deployed, plan.project, self.loaded.config):
+            self._output.warn(note)
+        return plan.service, response.services
+
+    async def _hold_dependencies(
+        self, client: Client, project: ProjectSpec, credentials: Mapping[str, bytes]
+    ) -> set[str]:
+        """Return the dependencies that run, which only a new image on request may replace."""
+        options, (name,) = self._options, self._options.services
+        if self._deployed is None or options.build or options.pull == "always":
+            return set()
+        held = {service.name for service in project.services} - {name}
+        held &= {
+            service.record.spec.name
+            for service in (await client.list_services(project.name)).services
+            if any(slots.state in _MAY_BE_HEALTHY for slots in service.slots)
+        }
+        if held:
+            plan = plan_run(project, name, self._deployed, may_update=True)
+            preview = await client.apply_project(
+                plan.project, Write(dry_run=True), is_partial=True, registry_credentials=credentials
+            )
+            for change in preview.services:
+                if change.service in held and change.kind is not ChangeKind.UNCHANGED:
+                    self._output.warn(
+                        f"warning: {change.service} differs from the file, and stays as deployed; "
+                        f"`dray up {change.service}` updates it"
+                    )
+        return held
+
+
+def _needs_this_host(mount: Mount) -> bool:
+    """Return whether no read-only copy can stand in for a bind mount."""
+    source = read_mount_source(mount.source)
+    if source.kind is MountSourceKind.OTHER:  # such as Docker's socket, which every node has
+        return False
+    return source.files is None or not (mount.read_only or source.files.get("") is not None)

@@ -1,0 +1,96 @@
+"""Which services `start`, `restart` and `scale` bring back, and what `down` refuses or reports."""
+
+import io
+from dataclasses import replace
+
+import pytest
+
+from dray.cli.context import Context
+from dray.cli.settings import CliSettings
+from dray.cli.wait.hooks import HookWatch
+from dray.cluster.hooks import PRE_STOP_EVENT_REASON
+from dray.model import AttemptState, Dependency, Event, EventKind, EventLevel
+from tests.builders import a_service, a_task
+from tests.contract.client.rig import cluster, events, project_of, running, with_nodes
+from tests.contract.client.test_commands import typed
+
+PAIR = project_of(
+    a_service("db", replicas=2), replace(a_service("web"), depends_on=(Dependency("db"),))
+)
+
+
+@pytest.mark.parametrize(
+    ("commands", "replicas"),
+    [
+        (["stop", "start web"], [2, 1]),
+        (["stop db", "stop web", "start"], [2, 1]),
+        (["stop", "restart db"], [2, 0]),
+        (["scale web=0", "restart"], [2, 0]),
+        (["scale web=0", "start"], [2, 0]),
+        (["scale web=0", "start web"], [2, 1]),
+        (["stop", "scale web=3"], [0, 3]),
+        (["stop", "scale --no-deps web=3"], [0, 3]),
+        (["scale db=0", "stop", "start web"], [0, 1]),
+    ],
+)
+async def test_stopped_services_come_back(commands, replicas):
+    """Those that were scaled to 0 stay off."""
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(PAIR)
+        for command in commands:
+            assert (await typed(made, *command.split(), "-p", "shop", "-d"))[0] == 0
+        services = (await client.list_services("shop")).services
+        assert [service.record.spec.mode.replicas for service in services] == replicas
+
+
+async def test_start_undoes_the_stop_of_an_earlier_release():
+    """That scales to 0 without a flag. What a file sets to 0 afterwards stays off."""
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(PAIR)
+        await client.scale_services("shop", {"db": 0})
+        await client.apply_project(project_of(*(spec.scaled(0) for spec in PAIR.services)))
+        assert (await typed(made, "start", "-p", "shop", "-d"))[0] == 0
+        services = (await client.list_services("shop")).services
+        assert [service.record.spec.mode.replicas for service in services] == [2, 0]
+
+
+async def test_start_replaces_a_service_that_has_exited():
+    """It leaves one alone that runs."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await client.apply_project(project_of(a_service("web")))
+        await made.assign({1: [a_task(1)]})
+        for state, revision in ((AttemptState.RUNNING, 1), (AttemptState.FAILED, 2)):
+            made.report(replace(running(a_task(1)), state=state))
+            made.lead()
+            await typed(made, "start", "shop/web", "-d")
+            assert (await client.get_service("shop", "web")).service.record.revision == revision
+
+
+async def test_a_grace_period_has_a_limit():
+    """The scheduler refuses more than a day."""
+    async with cluster() as made, made.client() as client:
+        await client.apply_project(PAIR)
+        status, _, err = await typed(made, "down", "-p", "shop", "-t", "25h")
+        assert (status, "86400" in err) == (1, True)
+
+
+async def test_only_new_hook_failures_count():
+    """Those of earlier commands and of other services do not."""
+    old = Event(
+        1,
+        1.0,
+        EventKind.TASK,
+        EventLevel.WARNING,
+        "shop/web.1",
+        "old",
+        PRE_STOP_EVENT_REASON,
+        (("service", "web"),),
+    )
+    context = Context(CliSettings(), io.StringIO(), io.StringIO())
+    async with cluster() as made, made.client() as client:
+        await made.write(events(old))
+        watch = await HookWatch.begin(client, "shop")
+        await made.write(events(old, replace(old, sequence=2, message="new")))
+        assert [await watch.report(context, [name]) for name in ("db", "web")] == [0, 1]
+        assert context.err.getvalue() == "dray: new\n"

@@ -1,0 +1,72 @@
+"""`dray up` replaces and removes only the services that its flags select."""
+
+import asyncio
+
+from tests.contract.client.rig import cluster, with_nodes
+from tests.contract.client.test_up_and_down import run
+
+FILE = """
+name: shop
+configs: {own: {content: '%(own)s'}, shared: {content: '%(shared)s'}}
+services:
+  db: {image: db, configs: [own, shared], environment: {V: '%(variable)s'}}
+  web: {image: web, configs: [shared], depends_on: [db]}
+  debug: {image: debug, profiles: [debug], pre_start: [{command: [x]}]}
+  %(more)s
+"""
+
+
+async def deploy(made, directory, *flags, status=0, **values):
+    """Run `up`, and return the revisions by service."""
+    file = directory / "compose.yaml"
+    text = FILE % {"own": 1, "shared": 1, "variable": 1, "more": "", **values}
+    await asyncio.to_thread(file.write_text, text)
+    assert await run(made, directory, "up", "-d", "-f", str(file), *flags) == status
+    async with made.client() as client:
+        services = (await client.list_services("shop")).services
+    return {service.record.spec.name: service.record.revision for service in services}
+
+
+async def test_recreation_follows_the_flags(tmp_path):
+    """`--no-recreate` refuses a change that would replace containers all the same."""
+    async with cluster() as made, made.client() as client:
+        await with_nodes(made, 1)
+        await deploy(made, tmp_path)
+        assert await deploy(made, tmp_path, "--force-recreate", "web") == {"db": 1, "web": 2}
+        assert (await client.get_service("shop", "web")).service.record.is_restart
+        both = {"db": 2, "web": 2}
+        assert await deploy(made, tmp_path, "--always-recreate-deps", "web") == both
+        assert await deploy(made, tmp_path) == both
+        assert await deploy(made, tmp_path, "--no-recreate", variable=2) == both
+        assert await deploy(made, tmp_path, "--no-recreate", own=2, status=1) == both
+
+
+async def test_a_changed_config_of_another_service_is_not_lost(tmp_path, capsys):
+    """It is deployed with that service; a shared one gets a warning."""
+    async with cluster() as made:
+        await with_nodes(made, 1)
+        await deploy(made, tmp_path)
+        assert await deploy(made, tmp_path, "--no-deps", "web", own=2) == {"db": 1, "web": 1}
+        assert await deploy(made, tmp_path, own=2) == {"db": 2, "web": 1}
+        await deploy(made, tmp_path, "--no-deps", "web", own=2, shared=2)
+    assert "`dray restart shop/db`" in capsys.readouterr().err
+
+
+async def test_services_of_inactive_profiles_are_no_orphans(tmp_path):
+    """Nor are their `pre_start` steps, or services that are not named."""
+    async with cluster() as made:
+        await with_nodes(made, 1)
+        for names in ((), ("db",)):
+            before = await deploy(made, tmp_path, "--profile", "debug", more="old: {image: old}")
+            after = await deploy(made, tmp_path, "--remove-orphans", *names)
+            assert before.keys() - after.keys() == {"old"}
+
+
+async def test_a_new_job_is_explained_once(tmp_path, capsys):
+    """Compose would neither retry it nor remove its container."""
+    more = "app: {image: app, depends_on: {web: {condition: service_completed_successfully}}}"
+    async with cluster() as made:
+        await with_nodes(made, 1)
+        await deploy(made, tmp_path, more=more)
+        await deploy(made, tmp_path, more=more)
+    assert capsys.readouterr().err.count("retried until they succeed: web") == 1

@@ -1,0 +1,1 @@
+"""Compares dray with `docker compose`; see README.md."""

@@ -1,0 +1,49 @@
+"""Record new and changed scenarios with Compose, then compare dray with the recordings."""
+
+import argparse
+import sys
+from collections import Counter
+
+from tests.differential import suite
+from tests.differential.runner import run_scenario
+from tests.differential.scenario import load_recording, load_scenarios, save_recording
+
+
+def record(scenarios):
+    """Store Compose's results; print its output where a step fails, which may be a mistake."""
+    with suite.start_compose() as compose:
+        for scenario, (results, outputs) in suite.run_all(run_scenario, compose, scenarios):
+            save_recording(scenario, results)
+            print(f"recorded    {scenario.name}", flush=True)
+            if any("exit" in result for result in results):
+                print(suite.format_transcript(scenario, outputs))
+
+
+def check(scenarios):
+    """Print a verdict for each scenario, and return whether none failed."""
+    verdicts = Counter()
+    with suite.start_dray() as dray:
+        for scenario, report in suite.run_all(suite.check_scenario, dray, scenarios):
+            verdict = "FAILED" if report else "deliberate" if scenario.differences else "same"
+            verdicts[verdict] += 1
+            print(f"{verdict:11} {scenario.name}\n{report}".rstrip(), flush=True)
+    print(f"{len(scenarios)} scenarios:", ", ".join(f"{n} {word}" for word, n in verdicts.items()))
+    return not verdicts["FAILED"]
+
+
+def main():
+    """Run the command, and return its exit code."""
+    parser = argparse.ArgumentParser(prog="python -m tests.differential", description=__doc__)
+    parser.add_argument("patterns", nargs="*", metavar="AREA_OR_NAME", help="may have wildcards")
+    parser.add_argument("--record", action="store_true", help="only record, also unchanged ones")
+    args = parser.parse_args()
+    scenarios = load_scenarios(*args.patterns)
+    if not scenarios:
+        parser.error("no scenario matches")
+    if outdated := [s for s in scenarios if args.record or load_recording(s) is None]:
+        record(outdated)
+    return 0 if args.record or check(scenarios) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,290 @@
+# Where dray deliberately differs from `docker compose`. The manual's table is generated from this.
+# `compose`, `dray` and `reason` are short Markdown; `says` is a pattern for dray's message.
+
+# --- up, wait ---
+
+up-does-not-attach:
+  compose: "`up` follows the logs until Ctrl-C, which stops the containers"
+  dray: returns when the services run or have completed, unless [a flag follows the logs](#running-in-the-foreground)
+  reason: a deployment outlives its terminal
+  says: does not follow the logs
+
+detach-returns-at-once:
+  compose: "`up -d` returns when the containers have started"
+  dray: returns when the cluster has accepted the project; `--wait` waits
+  reason: scripts rely on it
+  says: did not wait
+
+up-waits-until-its-timeout:
+  compose: "`up --wait` fails with 1 as soon as a container is unhealthy; `--timeout` is the time to stop"
+  dray: waits until `--timeout` or `--wait-timeout`, then exits with 4
+  reason: the container may recover
+  says: not done after
+
+completed-services-do-not-run-again:
+  compose: every `up` starts exited containers again, and `run` those of its dependencies
+  dray: only after a change, with `--force-recreate`, or in the foreground once all replicas have exited
+  reason: an unchanged file changes nothing, and a seed job must not overwrite data
+  says: not run again
+
+job-container-is-removed:
+  compose: keeps the exited container of a service that others wait for to complete
+  dray: removes it, and keeps its exit code and logs
+  reason: the result must outlive the node
+  says: containers are removed when they end
+
+failed-job-is-retried:
+  compose: "`up` fails when such a service fails"
+  dray: 'retries it, unless it has `restart: "no"`; in the foreground, `up` fails at once'
+  reason: deployed migrations rely on it to outlast a database's start
+  says: retried until they succeed
+
+completed-job-does-not-abort:
+  compose: "`--abort-on-container-exit` and `--exit-code-from` also abort when a migration succeeds"
+  dray: goes on after a job that other services wait for
+  reason: the tests have yet to run
+  says: the others go on
+
+only-finished-work-succeeds:
+  compose: "`--exit-code-from`, `wait` and `run` return a stopped container's own code, even 0; an `up` that does not abort ignores failures"
+  dray: returns 143 for a stopped container (`run` only in place of 0), and 1 after such a failure
+  reason: interrupted or failed tests must not pass
+  says: which counts as exit code
+
+jobs-and-global-services-do-not-stop:
+  compose: an `up` that aborts stops all containers
+  dray: leaves running jobs and global services, and names them; `down` removes them
+  reason: a stop scales to 0 replicas, which these modes cannot
+  says: cannot be stopped
+
+failed-update-is-rolled-back:
+  compose: replaces all changed containers at once, and leaves failed ones
+  dray: "[updates them in turn](../concepts/rolling-updates.md); after a failure it rolls back and exits with 3"
+  reason: the service stays available
+  says: rolled back
+
+
+# --- run ---
+
+run-start-failure-is-125:
+  compose: "`run` exits with 1 if the container cannot start"
+  dray: exits with 125
+  reason: scripts tell it from a failure of the command
+  says: did not start
+
+run-is-no-replica:
+  compose: a run has its service's labels and health check
+  dray: has neither, and says so with `-d`, ports or aliases
+  reason: proxies would send it the service's requests, and a failing check would stop it
+  says: neither the labels nor the health check
+
+run-volume-is-declared:
+  compose: "`run -v NAME:/path` creates a volume outside the project if the file has no NAME"
+  dray: refuses it
+  reason: the cluster tracks the node of a volume through its project
+  says: declare it under
+
+run-path-is-on-this-host:
+  compose: "`run -v ./out:/out` always works"
+  dray: fails if the run cannot start on this host, for example because its volume is elsewhere
+  reason: the files would be written on another node
+  says: mounts a path of this host
+
+run-tty-needs-no-terminal:
+  compose: "`run -t` fails if the input is not a terminal"
+  dray: warns, and runs without a terminal
+  reason: earlier releases accepted it
+  says: -t has no effect
+
+run-keeps-replicas:
+  compose: "`run` scales its dependencies back to the file's number of replicas"
+  dray: keeps the deployed number
+  reason: a one-off command must not stop healthy containers
+  says: keeps its number of replicas
+
+run-keeps-other-deployment:
+  compose: "`run` recreates changed dependencies, and applies the default files, whichever files `up` was given"
+  dray: warns, and keeps running dependencies; after other files it runs the deployed service, unless `-f` is given
+  reason: a development file must not replace a production database
+  says: as deployed
+
+
+# --- down, stop, start, restart, scale ---
+
+containers-are-not-reused:
+  compose: "`stop`, `start` and `restart` keep the container, with its own files"
+  dray: "[creates a new container](#stopping-and-starting); only volumes are kept"
+  reason: a replica may start on another node, and a restart is a rolling update
+  says: only files in volumes are kept
+stopped-services-stay-stopped:
+  compose: "`scale` starts stopped dependencies, and `restart` all stopped services"
+  dray: starts only those that you name
+  reason: a database may be stopped for maintenance
+  says: stays stopped
+crash-discards-files:
+  compose: restarts the same container after a crash or a reboot
+  dray: "[creates a new one](#stopping-and-starting), and says so at the service's first `up`"
+  reason: a restart behaves like a failover
+  says: restart after a crash or a reboot
+renamed-network-replaces-containers:
+  compose: restarts the containers of a renamed network, and on Docker 20.10 loses their service names
+  dray: replaces them, and the names resolve
+  reason: every change is a rolling update
+  says: 'replaced .*\n +networks\.\S+\.name'
+scale-acts-on-the-deployment:
+  compose: "`scale` also applies the file, even before the first `up`"
+  dray: changes only the number of replicas; `up --scale` does both
+  reason: scaling must not deploy an unfinished edit
+  says: scale does not apply the file
+container-name-is-shared:
+  compose: refuses several replicas with a `container_name`
+  dray: warns, and makes it a DNS name of the service
+  reason: Swarm stacks have both
+  says: share its container_name
+failed-hook-stops-the-container:
+  compose: leaves the container running after a failed `post_start` or `pre_stop`
+  dray: fails too, and stops the container
+  reason: hooks also run in drains and failovers, where no user can step in
+  says: (post_start|pre_stop) `.*` failed
+pre-stop-always-runs:
+  compose: skips `pre_stop` when it recreates a container or scales down
+  dray: runs it before every planned stop
+  reason: rolling updates rely on it to hand over work
+  says: pre_stop also runs
+whole-project-is-affected:
+  compose: "`down`, `stop`, `start` and `restart` skip orphans and inactive profiles"
+  dray: includes and names them; `down -v` keeps their named volumes
+  reason: these commands act on the deployed project, and scripts rely on that
+  says: includes orphans and services of inactive
+anonymous-volumes-survive-down:
+  compose: "`up` after `down` creates new anonymous volumes"
+  dray: "[reuses them](../guides/volumes.md#anonymous-volumes)"
+  reason: a database without a named volume would start empty
+  says: reuses the anonymous volumes
+deploy-implies-restart:
+  compose: never restarts a service without `restart`
+  dray: "[always restarts it](#defaults) if the file has a `deploy:` section"
+  reason: Swarm stacks rely on it
+  says: always restart, as in Swarm
+timeout-limits-the-wait:
+  compose: "`--timeout` is the long form of `-t`"
+  dray: "`--timeout` limits how long the command waits; `-t` works as in Compose"
+  reason: scripts rely on that meaning
+  says: --timeout only limits
+
+
+# --- other commands, flags and variables ---
+
+listings-describe-the-cluster:
+  compose: "`ps`, `images` and `top` list one project's containers, images and processes"
+  dray: lists the cluster's tasks, images and resource usage, with its own columns and JSON keys (also in `ls`); replicas are named `web.1`
+  reason: they show nodes, and existing scripts read this JSON
+  says: unlike `docker compose`
+
+events-end:
+  compose: "`events` streams the engine's events"
+  dray: lists the cluster's past events, and streams with `--follow`
+  reason: existing scripts expect it to end
+  says: --follow waits
+
+logs-outlive-containers:
+  compose: "`logs` loses the lines of a replaced container"
+  dray: shows them too
+  reason: they explain a rollback or a failover
+  says: includes replaced containers
+
+logs-outlast-a-stop:
+  compose: "`logs -f` ends when the services are stopped"
+  dray: goes on if `-p`, `$COMPOSE_PROJECT_NAME` or `PROJECT/SERVICE` names the project
+  reason: log shippers rely on it
+  says: following until they start again
+
+cp-archive-keeps-owners:
+  compose: "`cp -a` gives files to the container's `user`, or to the local user"
+  dray: keeps the owners of the source
+  reason: existing scripts rely on it
+  says: -a keeps the owners
+
+config-orders-keys-differently:
+  compose: "`config` prints the keys within a service in an order of its own, and indents lists"
+  dray: prints most in alphabetical order and lists unindented, without a message
+  reason: the layout has no meaning in YAML
+  says: ""
+
+faults-are-not-copied:
+  compose: "`port` prints `invalid IP:0` for a port that is only exposed; on Docker 20.10, `mac_address` is ignored"
+  dray: fails with "not published"; sets the address, without a message
+  reason: that is what the file says
+  says: ""
+
+some-variables-have-no-effect:
+  compose: reads `COMPOSE_DISABLE_ENV_FILE`, `COMPOSE_COMPATIBILITY`, `COMPOSE_PARALLEL_LIMIT` and others
+  dray: "[warns about them](#compose-variables)"
+  reason: they would change deployed projects, or mean nothing on a cluster
+  says: "COMPOSE_\\w+: has no effect"
+
+ambiguous-files:
+  compose: prefers `compose.override.yml` to `.yaml`; with `-f - -f DIR/FILE`, DIR is the project directory; names a project after a symbolic link to its directory
+  dray: prefers `.yaml`, the working directory and the link's target, with a warning
+  reason: another choice would change deployed projects
+  says: is used, and not|the project directory is|after the link
+
+
+# --- names, and what a container sees ---
+
+service-name-is-a-vip:
+  compose: resolves a service's name to the addresses of its running containers
+  dray: resolves it to [one virtual IP](../concepts/service-discovery.md#names), and `tasks.NAME` to the containers
+  reason: a client that resolved the name once keeps working across updates
+  says: resolves to one virtual IP
+
+names-are-in-a-cluster-zone:
+  compose: reverse lookups give `shop-web-1.shop_default`; only the host's domains are searched
+  dray: gives `1.web.shop.dray.internal`, and searches `dray.internal` first, without a message
+  reason: these names are unique in the cluster, and deployed services may have stored them
+  says: ""
+
+containers-have-dray-variables:
+  compose: adds no variables of its own
+  dray: adds `DRAY_SERVICE`, `DRAY_SLOT` and other `DRAY_*` variables, without a message
+  reason: replicas learn their identity from them
+  says: ""
+
+no-compose-labels:
+  compose: labels containers with `com.docker.compose.*`
+  dray: sets `dray.project`, `dray.service` and `dray.slot`; warns if a service or its configs mention Compose's
+  reason: "`docker compose down` on a node would remove the containers"
+  says: labels, which dray does not set
+
+inline-configs-are-read-only:
+  compose: copies a config or secret with `content` or `environment` into the container, which can edit it
+  dray: mounts it read-only, and warns if its `mode` allows writing
+  reason: an edit would be lost at the next restart
+  says: is mounted read-only
+
+client-proxies-are-not-passed:
+  compose: passes the `proxies` of Docker's `config.json` to containers as variables
+  dray: warns; set them under `environment`
+  reason: containers would be replaced whenever another user deploys
+  says: do not get the proxies
+
+empty-command-is-empty:
+  compose: "runs the image's command for `command: []`"
+  dray: runs only the image's entrypoint, and warns
+  reason: the Compose Specification says so, and deployed services may rely on it
+  says: empty command of
+
+file-mode-is-not-copied:
+  compose: mounts the `file` of a config or secret with its owner and mode
+  dray: applies `uid`, `gid` and `mode` (0444), and warns if the file is executable
+  reason: nodes get the content, as in Swarm
+  says: is executable here
+
+
+# --- files on other nodes ---
+
+local-directory-is-not-shared:
+  compose: mounts a local directory, such as `./src`, for writing
+  dray: "[refuses it](#bind-mounts-of-local-paths), unless the service runs on this machine"
+  reason: other nodes do not have the directory
+  says: ":ro"

@@ -1,0 +1,288 @@
+# Takes 3 s to exit after SIGTERM, and then leaves a file.
+x-slow: &slow
+  <<: *box
+  command: [sh, -c, "trap 'sleep 3; echo clean >>/data/exit; exit' TERM; echo >/data/started; sleep 9999 & wait"]
+  volumes: ["data:/data"]
+x-stored: &stored {<<: *idle, volumes: ["data:/data"]}
+x-new: &new {differs: {containers-are-not-reused: [containers]}}
+
+# --- hooks ---
+
+hooks-take-user-directory-and-variables:
+  quick: true
+  compose:
+    services:
+      app:
+        <<: *stored
+        post_start:
+          - command: chmod 777 /data
+          - &hook {command: [sh, -c, "echo $$(id -u) $$PWD $$WORD >/data/$$WORD"], user: "7", working_dir: /bin, environment: {WORD: hello}}
+        pre_stop: [{<<: *hook, user: "8", environment: [WORD=bye]}]
+    volumes: {data: }
+  steps: [compose up --wait, compose down]
+
+failed-hooks-fail-the-command:
+  compose:
+    services:
+      app: {<<: *idle, pre_stop: [{command: [sh, -c, "printf 'flush %s' refused; exit 3"]}]}
+      late: {<<: *idle, profiles: [late], post_start: [{command: "false"}]}
+  steps:
+    - compose up --wait
+    - {do: compose down, stderr: flush refused, differs: {failed-hook-stops-the-container: [containers]}}
+    - {do: compose up --wait late, differs: {failed-hook-stops-the-container: [containers]}}
+
+failed-pre-stop-in-a-recreation:
+  compose:
+    services:
+      app: {<<: *idle, environment: ["V=${V:-1}"], pre_stop: [{command: "false"}]}
+  steps: [compose up --wait, V=2 compose up --wait]
+
+pre-stop-leaves-the-whole-grace-period:
+  compose:
+    services: {app: {<<: *slow, stop_grace_period: 6s, pre_stop: [{command: sleep 4}]}}
+    volumes: {data: }
+  steps: [compose up --wait, compose down]
+
+pre-stop-runs-with-a-zero-timeout:
+  compose:
+    services: {app: {<<: *slow, pre_stop: [{command: touch /data/hook}]}}
+    volumes: {data: }
+  steps: [compose up --wait, compose down -t 0]
+
+pre-stop-still-reaches-its-dependency:
+  compose:
+    services:
+      db: {<<: *box, command: [sh, -c, "mkdir /w; echo saved >/w/index.html; exec httpd -f -h /w"]}
+      app: {<<: *stored, depends_on: [db], pre_stop: [{command: [sh, -c, "sleep 2; wget -qO /data/reply http://db"]}]}
+    volumes: {data: }
+  steps: [compose up --wait, compose down]
+
+# --- down ---
+
+down-stops-dependents-first:
+  compose:
+    services:
+      db: {<<: *idle}
+      api: {<<: *idle, depends_on: [db]}
+      app: {<<: *slow, depends_on: [api]}
+    volumes: {data: }
+  steps: [compose up --wait, {do: compose down, order: true}]
+
+down-sends-the-stop-signal:
+  compose:
+    services:
+      app: {<<: *slow, stop_signal: SIGUSR1, command: [sh, -c, "trap 'echo usr1 >/data/signal; exit' USR1; sleep 9999 & wait"]}
+    volumes: {data: }
+  steps: [compose up --wait, compose down]
+
+down-kills-after-the-grace-period:
+  compose: &hurried
+    services: {app: {<<: *slow, stop_grace_period: 1s, environment: ["V=${V:-1}"]}}
+    volumes: {data: }
+  steps: [compose up --wait, compose down]
+
+down-t-extends-the-grace-period:
+  compose: *hurried
+  steps: [compose up --wait, compose down -t 20]
+
+up-t-extends-the-grace-period:
+  compose: *hurried
+  steps: [compose up --wait, V=2 compose up --wait -t 20]
+
+down-timeout-is-not-the-grace-period:
+  compose: *hurried
+  steps:
+    - compose up --wait
+    - {do: compose down --timeout 60, differs: {timeout-limits-the-wait: [volumes]}}
+
+commands-before-the-first-up:
+  quick: true
+  compose: &database
+    services: {db: {<<: *stored}}
+    volumes: {data: }
+  steps: [compose down, compose down -v --remove-orphans, compose down db, compose stop, compose restart db, compose start]
+
+commands-refuse-an-unknown-service:
+  compose: *database
+  steps: [compose up --wait, compose down typo, compose stop typo, compose start typo, compose restart typo, compose scale typo=2]
+
+down-v-after-down-removes-the-data:
+  compose: *database
+  steps:
+    - compose up --wait
+    - compose exec db touch /data/old
+    - compose down
+    - compose down -v
+    - compose up --wait
+    - compose exec db ls /data
+
+down-v-keeps-an-external-volume:
+  compose: *database
+  files:
+    user.yaml:
+      services: {reader: {<<: *stored}}
+      volumes: {data: {external: true, name: "${PROJECT}_data"}}
+  steps:
+    - compose up --wait
+    - compose exec db touch /data/rows
+    - compose -p $PROJECT-user -f user.yaml up --wait
+    - compose down
+    - compose -p $PROJECT-user -f user.yaml down -v
+
+down-of-one-service:
+  compose: &pair
+    services: {db: {<<: *idle}, web: {<<: *idle, depends_on: [db]}}
+  steps: [compose up --wait, compose down web, compose down web]
+
+down-of-a-dependency:
+  compose: *pair
+  steps: [compose up --wait, compose down db]
+
+down-with-the-profile:
+  compose: &profiled
+    services: {web: {<<: *idle}, tool: {<<: *stored, profiles: [tools]}}
+    volumes: {data: }
+  steps: [compose --profile tools up --wait, compose exec tool touch /data/rows, compose --profile tools down -v]
+
+down-by-name-includes-every-profile:
+  compose: *profiled
+  steps: [compose --profile tools up --wait, compose -p $PROJECT down]
+
+down-without-the-profile:
+  compose: *profiled
+  steps:
+    - compose --profile tools up --wait
+    - compose exec tool touch /data/rows
+    - {do: compose down -v, differs: {whole-project-is-affected: [containers]}}
+    - compose run --rm tool ls /data
+
+down-removes-orphans-on-request:
+  compose: *pair
+  files: {small.yaml: {services: {db: {<<: *idle}}}}
+  steps: [compose up --wait, compose -f small.yaml down --remove-orphans]
+
+# --- stop, start, restart ---
+
+stop-and-start-follow-dependencies:
+  compose:
+    services: {db: {<<: *idle}, app: {<<: *slow, stop_grace_period: 1s, depends_on: [db]}}
+    volumes: {data: }
+  steps:
+    - compose up --wait
+    - {<<: *new, do: compose stop -t 20, order: true}
+    - timeout 8 compose logs -f >/dev/null
+    - {<<: *new, do: compose start --wait --wait-timeout 60 app, order: true}
+    - {<<: *new, do: compose stop db}
+    - {<<: *new, do: compose stop -t 0 app}
+    - {<<: *new, do: compose start, order: true}
+    - {<<: *new, do: compose stop db}
+    - {do: compose scale app=2, differs: {stopped-services-stay-stopped: [containers]}}
+
+restart-keeps-only-volumes:
+  compose:
+    services:
+      db: {<<: *idle, volumes: [/anonymous]}
+      app: {<<: *slow, stop_grace_period: 1s, depends_on: {db: {condition: service_started, restart: true}}}
+    volumes: {data: }
+  steps:
+    - compose up --wait
+    - compose exec db touch /anonymous/rows /own
+    - {<<: *new, do: compose restart --no-deps db, order: true}
+    - {<<: *new, do: compose restart -t 20 db, order: true}
+    - {<<: *new, do: compose stop db}
+    - {<<: *new, do: compose restart --no-deps db, order: true}
+    - compose exec db ls /anonymous
+    - {do: compose exec db test -e /own, differs: {containers-are-not-reused: [exit]}}
+    - 'echo "networks: {default: {name: $PROJECT-new}}" >>compose.yaml'
+    - {do: compose up --wait, differs: {renamed-network-replaces-containers: [containers]}}
+    - {do: compose exec app nslookup -type=a db. >/dev/null, differs: {renamed-network-replaces-containers: [exit]}}
+    - do: compose -f crash.yaml up -d >&2; eventually sh -c 'compose -f crash.yaml logs --no-log-prefix | grep starts'
+      differs: {crash-discards-files: [stdout]}
+  files:
+    crash.yaml:
+      name: ${PROJECT}-crash
+      services:
+        web:
+          <<: *box
+          restart: always
+          volumes: [/state]
+          command: [sh, -c, "echo >>/own; mkdir /state/ran && exit 1; echo $$(wc -l </own) starts; exec sleep 9999"]
+
+start-leaves-running-services-alone:
+  compose: *pair
+  steps: [compose up --wait, compose start, compose start --wait web]
+
+# --- anonymous volumes ---
+
+recreation-keeps-anonymous-volumes:
+  compose:
+    services: {db: {build: ., init: true, volumes: [/anonymous], environment: ["V=${V:-1}"]}}
+  files:
+    Dockerfile: |
+      FROM dray-test/busybox:1
+      VOLUME /declared
+      CMD ["sleep", "9999"]
+  steps:
+    - compose up --wait
+    - compose exec db touch /anonymous/rows /declared/rows /own
+    - V=2 compose up --wait
+    - compose exec db ls /anonymous/rows /declared/rows /own
+
+down-v-removes-anonymous-volumes:
+  compose: &anonymous
+    services: {db: {<<: *idle, volumes: [/anonymous]}}
+  steps: [compose up --wait, compose exec db touch /anonymous/rows, compose down -v, compose up --wait, compose exec db ls /anonymous]
+
+anonymous-volumes-after-down:
+  compose: *anonymous
+  steps:
+    - compose up --wait
+    - compose exec db touch /anonymous/rows
+    - compose down
+    - compose up --wait
+    - {do: compose exec db ls /anonymous, differs: {anonymous-volumes-survive-down: [stdout]}}
+
+# --- restart policies ---
+
+on-failure-stops-at-success-or-its-limit:
+  compose:
+    services:
+      reader: {<<: *stored}
+      heals: {<<: *stored, restart: on-failure, volumes: ["data:/data", /state], command: [sh, -c, "echo run >>/data/heals; ! mkdir /state/ran"]}
+      fails: {<<: *stored, restart: "on-failure:1", command: [sh, -c, "echo run >>/data/fails; exit 1"]}
+    volumes: {data: }
+  steps:
+    - {do: "compose up -d >&2; eventually compose exec reader sh -c 'test $(cat /data/* | wc -l) = 4'", settle: true}
+
+deploy-section-restarts-other-services:
+  compose:
+    services:
+      web: {<<: *idle, deploy: {replicas: 1}}
+      seed: {<<: *box, volumes: [/state], command: [sh, -c, "mkdir /state/ran || exec sleep 9999"]}
+  steps:
+    - {do: compose up -d, settle: true, differs: {deploy-implies-restart: [containers]}}
+
+# --- scale ---
+
+scale-removes-the-last-replicas:
+  compose: &single
+    services: {web: {<<: *idle}}
+  steps: [compose up --wait, compose scale web=3, compose scale web=1]
+
+scale-to-zero-and-back:
+  compose: *single
+  steps: [compose up --wait, compose scale web=0, compose restart, compose scale web=1]
+
+scale-without-dependencies:
+  compose: *pair
+  steps: [compose up --wait, compose scale db=0, compose scale --no-deps web=2]
+
+scale-runs-hooks:
+  compose:
+    services:
+      web:
+        <<: *stored
+        post_start: [{command: [sh, -c, "echo start >>/data/log"]}]
+        pre_stop: [{command: [sh, -c, "echo stop >>/data/log"]}]
+    volumes: {data: }
+  steps: [compose up --wait, compose scale web=2, {do: compose scale web=1, differs: {pre-stop-always-runs: [volumes]}}]

@@ -1,0 +1,86 @@
+"""Records or checks many scenarios at a time, in labs of their own."""
+
+import contextlib
+import sys
+import tempfile
+import textwrap
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from tests.differential import nameserver
+from tests.differential.compare import find_faults
+from tests.differential.runner import Program, run_scenario
+from tests.differential.scenario import load_differences, load_recording
+from tests.e2e.cluster import cluster_on
+from tests.lab import Lab
+from tests.lab.etcd import EtcdCluster
+
+PARALLEL = 4
+OUTPUT_CHARACTERS_MAX = 1200
+
+
+@contextlib.contextmanager
+def _start_lab(hosts):
+    with Lab.up(hosts) as lab:
+        server = lab.switch_popen([sys.executable, "-P", nameserver.__file__, lab.switch_address])
+        try:
+            yield lab
+        finally:
+            server.kill()
+            server.wait()
+
+
+@contextlib.contextmanager
+def start_compose():
+    """Yield Compose on one engine."""
+    with _start_lab(1) as lab:
+        yield Program.for_compose(lab)
+
+
+@contextlib.contextmanager
+def start_dray():
+    """Yield dray on two nodes."""
+    with (
+        _start_lab(2) as lab,
+        tempfile.TemporaryDirectory() as directory,
+        EtcdCluster(1, Path(directory), hosts=lab.hosts[:1]) as etcd,
+        cluster_on(lab, etcd, lab.hosts[:1], lab.hosts) as cluster,
+    ):
+        yield Program.for_dray(cluster)
+
+
+def run_all(function, program, scenarios):
+    """Yield each scenario with `function(program, scenario)`, grouped by DNS settings."""
+    for settings in sorted({scenario.host_resolv_conf for scenario in scenarios}):
+        if settings:
+            text = settings.replace("$NAMESERVER", program.lab.switch_address)
+            for host in program.lab.hosts:
+                host.exec(["tee", "/etc/resolv.conf"], stdin_text=text)
+        group = [scenario for scenario in scenarios if scenario.host_resolv_conf == settings]
+        with ThreadPoolExecutor(PARALLEL) as pool:
+            yield from zip(group, pool.map(function, [program] * len(group), group), strict=True)
+
+
+def check_scenario(program, scenario):
+    """Run a scenario, and return a report of its faults; empty if there are none."""
+    expected = load_recording(scenario)
+    assert expected is not None, f"run `python -m tests.differential {scenario.name}` to record it"
+    actual, outputs = run_scenario(program, scenario, expected)
+    faults = find_faults(scenario, expected, actual, outputs, load_differences())
+    return "\n".join([*faults, format_transcript(scenario, outputs)]) if faults else ""
+
+
+def assert_no_faults(program, scenarios):
+    """Check all scenarios, and fail with the report of each that has faults."""
+    results = run_all(check_scenario, program, scenarios)
+    reports = [f"{scenario.name}\n{report}" for scenario, report in results if report]
+    assert not reports, "\n".join(reports)
+
+
+def format_transcript(scenario, outputs):
+    """Return the steps, each with the end of its output."""
+    text = "".join(
+        f"$ {step.do.strip()}\n{output[-OUTPUT_CHARACTERS_MAX:]}"
+        for step, output in zip(scenario.steps, outputs, strict=True)
+    )
+    return textwrap.indent(text, "    | ")

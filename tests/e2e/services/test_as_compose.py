@@ -1,0 +1,15 @@
+"""The quick scenarios give the results that were recorded with `docker compose`."""
+
+import pytest
+
+from tests.differential import suite
+from tests.differential.runner import Program
+from tests.differential.scenario import load_scenarios
+
+
+@pytest.mark.timeout(600)
+def test_quick_scenarios(cluster):
+    """None has an undeclared or silent difference."""
+    scenarios = [scenario for scenario in load_scenarios() if scenario.quick]
+    assert scenarios
+    suite.assert_no_faults(Program.for_dray(cluster), scenarios)

@@ -1,0 +1,68 @@
+"""Each command and flag of Compose is compared in a scenario, or refused with its own hint."""
+
+import functools
+import json
+import re
+
+import pytest
+
+from dray.cli import app
+from dray.cli.command_line.equivalents import hint_for_unknown_flags, suggest_equivalent
+from tests.differential.scenario import load_scenarios
+from tests.differential.surface import RECORDING
+
+SURFACE = json.loads(RECORDING.read_text())
+GLOBAL_FLAGS = {
+    *app.TAKES_VALUE_BY_GLOBAL_FLAG,
+    *app.TAKES_VALUE_BY_MOVED_FLAG,
+    *app.LONG_FLAG_BY_SHORT,
+}
+
+
+def expand_steps(scenario):
+    """Return the steps, with `bash FILE` replaced by the command that gets its arguments."""
+    script = "\n".join(step.do for step in scenario.steps)
+    for name, text in scenario.files.items():
+        if wrapped := re.search(r'(compose .*)"\$@"', text):
+            script = script.replace(f"bash {name} ", wrapped[1])
+    return script
+
+
+@functools.cache
+def list_used_flags():
+    """Return the (command, flag) pairs in the scenarios; the flag "" is the command itself."""
+    script = "\n".join(map(expand_steps, load_scenarios()))
+    used = set()
+    for line in re.findall(r"\bcompose ([^|;&)\n]*)", script):
+        command = ""
+        for word in line.split():
+            if not command and word in SURFACE:
+                command = word
+                used.add((command, ""))
+            elif word.startswith("--"):
+                used.add((command, word.partition("=")[0]))
+            elif word.startswith("-"):
+                used.update((command, f"-{letter}") for letter in word[1:])
+        if "--dry-run" in line:  # one flag, on either side of the command
+            used |= {("", "--dry-run"), (command, "--dry-run")}
+    return used
+
+
+@pytest.mark.parametrize("command", SURFACE)
+def test_command_is_compared_or_refused(command):
+    """One spelling of an accepted flag is enough for a scenario; each refused one needs a hint."""
+    if command and command not in app.VERBS:
+        assert suggest_equivalent(command, ())[1]
+        return
+    used = {flag for verb, flag in list_used_flags() if verb == command}
+    assert used
+    accepted = app._build_full_parser(command)._option_string_actions if command else GLOBAL_FLAGS
+    general_hint = hint_for_unknown_flags(command, ["--unknown"])
+    faults = []
+    for spellings in (entry.split(", ") for entry in SURFACE[command]):
+        for flag in spellings:
+            if flag in accepted and used.isdisjoint(spellings):
+                faults.append(f"{flag} is in no scenario")
+            if flag not in accepted and hint_for_unknown_flags(command, [flag]) == general_hint:
+                faults.append(f"{flag} has no hint")
+    assert not faults, "; ".join(faults)

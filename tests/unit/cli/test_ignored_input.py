@@ -1,0 +1,63 @@
+"""Variables and misspelled extensions that have no effect get a warning, and nothing else does."""
+
+import pytest
+
+from dray.cli.app import main
+
+WEB = "services: {web: {image: x}}"
+
+
+@pytest.fixture
+def check(tmp_path, monkeypatch, capsys):
+    """Return a function that gives the standard error of `dray config -q`."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(text, env_file="", **environment):
+        (tmp_path / "compose.yaml").write_text(text)
+        (tmp_path / ".env").write_text(env_file)
+        main(["config", "-q"], environment)
+        return capsys.readouterr().err
+
+    return run
+
+
+@pytest.mark.parametrize("key", ["x-drey", "x-dary", "x-Dray", "x_dray", "dray", "x-dray.ingress"])
+def test_near_miss_of_x_dray(check, key):
+    """It gets a suggestion at the top level and in a service."""
+    assert "did you mean 'x-dray'?" in check(f"{key}: {{}}\n{WEB}")
+    assert "did you mean 'x-dray'?" in check(f"services: {{web: {{image: x, {key}: {{}}}}}}")
+
+
+@pytest.mark.parametrize("key", ["x-port", "x-prots", "x_ports"])
+def test_near_miss_of_x_ports(check, key):
+    """It gets a suggestion in a service."""
+    assert "did you mean 'x-ports'?" in check(f"services: {{web: {{image: x, {key}: []}}}}")
+
+
+@pytest.mark.parametrize("line", ["x-port: 80", "x-ray: 1", "x-drays: &a {}", "x-dray-base: {}"])
+def test_other_extensions_pass(check, line):
+    """Anchors and other tools' keys are no typos."""
+    assert check(f"{line}\n{WEB}") == ""
+
+
+def test_ignored_variables_are_named(check):
+    """The process's and those of `.env` count; no value is printed."""
+    assert "did you mean COMPOSE_PROFILES?" in check(WEB, COMPOSE_PROFILE="a")
+    assert "COMPOSE_BAKE: has no effect" in check(WEB, "COMPOSE_BAKE=true")
+    assert "COMPOSE_ANSI: has no effect in an env file" in check(WEB, "COMPOSE_ANSI=never")
+    assert "COMPOSE_PROGRESS has no effect" in check(WEB, COMPOSE_PROGRESS="json")
+    assert "hunter2" not in check(WEB, "COMPOSE_OTHER=hunter2")
+
+
+def test_used_variables_pass(check):
+    """They are interpolated, passed on, applied or switched off."""
+    text = "services: {web: {image: $COMPOSE_A, environment: [COMPOSE_B]}}"
+    assert check(text, "COMPOSE_A=a\nCOMPOSE_B=b\nCOMPOSE_MENU=0", COMPOSE_ANSI="never") == ""
+
+
+def test_directory_entered_through_a_link(check, tmp_path):
+    """Compose would name the project after the link, unless the file names it."""
+    link = tmp_path / "current"
+    link.symlink_to(tmp_path)
+    assert "not current after the link" in check(WEB, PWD=str(link))
+    assert check(f"name: shop\n{WEB}", PWD=str(link)) == ""

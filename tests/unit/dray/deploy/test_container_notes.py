@@ -1,0 +1,45 @@
+"""`dray up` says once what a container would get only under `docker compose`."""
+
+from __future__ import annotations
+
+import pytest
+
+from dray.compose import Loaded
+from dray.deploy.container_notes import list_container_warnings
+from tests.compose_views import project_of
+
+SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
+
+
+@pytest.mark.parametrize(
+    ("service", "content", "docker", "expected"),
+    [
+        ({}, "x", '{"proxies": {"default": {"httpProxy": "x"}}}', "proxies"),
+        ({"environment": {"HTTP_PROXY": "x"}}, "x", '{"proxies": {"default": {"a": 1}}}', None),
+        ({}, "x", "{", None),
+        ({"command": []}, "x", "", "empty command"),
+        ({"command": [], "entrypoint": ["a"]}, "x", "", None),
+        (SCALED, "server-template w 3 web:80", "", "tasks.web"),
+        (SCALED, "server-template web 3 tasks.web:80", "", None),
+        ({"configs": [{"source": "c"}]}, "x", "", "executable"),
+        ({"configs": [{"source": "c", "mode": "0555"}]}, "x", "", None),
+        (SCALED, "__meta_docker_container_label_com_docker_compose_service", "", "dray.service"),
+        ({"command": ["label=com.docker.compose.project"]}, "x", "", "dray.project"),
+        ({"container_name": "a", "scale": 2}, "x", "", "container_name"),
+    ],
+)
+def test_warnings_are_for_new_services(tmp_path, service, content, docker, expected):
+    """Each has a remedy that silences it, and none is repeated for a deployed service."""
+    (tmp_path / "config.json").write_text(docker)
+    (tmp_path / "script").touch(0o755)
+    services = {"web": {"image": "x", **service}}
+    converted = project_of(
+        {"name": "shop", "services": services, "configs": {"c": {"content": content}}},
+        contents={("configs", "c"): content.encode()},
+    )
+    loaded = Loaded(converted.project, {"configs": {"c": {"file": str(tmp_path / "script")}}})
+    environment = {"DOCKER_CONFIG": str(tmp_path)}
+    warnings = list_container_warnings(loaded, (), environment)
+    assert len(warnings) == bool(expected)
+    assert all(expected in warning for warning in warnings)
+    assert list_container_warnings(loaded, {"web"}, environment) == []

@@ -1,0 +1,28 @@
+"""The recorded results are those of `docker compose`, and dray gives them in all scenarios."""
+
+import dataclasses
+
+import pytest
+
+from tests.differential import suite
+from tests.differential.scenario import load_scenarios
+
+
+@pytest.mark.timeout(1800)
+def test_compose_gives_the_recorded_results():
+    """Recording again changes nothing that is compared."""
+    scenarios = [
+        dataclasses.replace(
+            scenario, steps=[dataclasses.replace(step, differs={}) for step in scenario.steps]
+        )
+        for scenario in load_scenarios()
+    ]
+    with suite.start_compose() as compose:
+        suite.assert_no_faults(compose, scenarios)
+
+
+@pytest.mark.timeout(2400)
+def test_dray_gives_the_recorded_results():
+    """No scenario has an undeclared or silent difference."""
+    with suite.start_dray() as dray:
+        suite.assert_no_faults(dray, load_scenarios())
