@@ -32,6 +32,8 @@ import pytest
 from dray.errors import DrayError, Unavailable
 from dray.model import (
     AttemptState,
+    Dependency,
+    DependencyCondition,
     Health,
     Hook,
     ImageOptions,
@@ -60,7 +62,7 @@ from dray.node.runtime.interface import (
 )
 from tests.fakes.engine import FakeEngine
 from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import an_entry, task_id
+from tests.node_agent import a_task, an_entry, task_id
 from tests.node_machine import MEMORY, Machine, settle
 
 T = TypeVar("T")
@@ -70,8 +72,10 @@ STEPS = {
     *("write_assignment", "write_tasks", "pull", "ensure_volume", "create"),
     *("start", "exec", "stop", "remove"),
 }
-ROUNDS_MAX = 3  # which steps there are after which depends a little on the machine's speed
-STATES = frozenset(AttemptState) - {AttemptState.COMPLETED, AttemptState.REJECTED}
+WAITING_TASK = 8
+ROUNDS_MAX = 5  # which steps there are after which depends a little on the machine's speed
+# No step needs a task to be failed, so a death finds one only by chance.
+STATES = set(AttemptState) - {AttemptState.COMPLETED, AttemptState.REJECTED, AttemptState.FAILED}
 
 
 class Death:
@@ -314,7 +318,20 @@ async def story(machine: Machine) -> None:
     await settle(machine)
     await machine.share(frozenset({1, 2}))
     await settle(machine)
+    await _add_waiting_task(machine)
     await machine.share(frozenset())
+    await settle(machine)
+
+
+async def _add_waiting_task(machine: Machine) -> None:
+    """Take steps while a task is pending, which it is otherwise for one turn of the loop."""
+    waiting = a_task(WAITING_TASK, "report")
+    entry = an_entry("report", depends_on=(Dependency("web", DependencyCondition.COMPLETED),))
+    tasks = [a_task(number) for number in sorted(machine.wanted.values())]
+    for _ in range(2):  # the second write finds it pending
+        await machine.assign(*tasks, waiting, entries=(machine.entry, entry), parts=machine.parts)
+    await machine.until(lambda: machine.report(WAITING_TASK) is not None, "a waiting task")
+    await machine.share(frozenset(machine.wanted))
     await settle(machine)
 
 
@@ -379,12 +396,12 @@ def test_a_daemon_may_die_at_any_step(is_after: bool) -> None:
     for _ in range(ROUNDS_MAX):
         with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
             found += [death for _, death in deaths(Path(folder), is_after=is_after)]
-        if {death.step for death in found} == STEPS:
+        missed_steps = STEPS ^ {death.step for death in found}
+        missed_states = STATES.difference(*(death.states for death in found))
+        if not missed_steps and not missed_states:
             break
-    assert {death.step for death in found} == STEPS
-    states = frozenset[AttemptState]().union(*(death.states for death in found))
-    # How long a task is seen as failed before its next attempt varies with the machine's speed.
-    assert states >= STATES - {AttemptState.FAILED}, STATES - states
+    assert not missed_steps
+    assert not missed_states
 
 
 @pytest.mark.parametrize("broken", Broken)
