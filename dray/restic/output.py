@@ -36,6 +36,7 @@ class Output:
         errors: The last lines of error output, without secrets and control characters.
         abort: The reason to stop restic early, with a line that describes it.
         file_error: The first file that could not be backed up or restored, with the cause.
+        is_file_error_vague: It has no cause, or one that reading a file cannot have.
         has_vanished_files: Whether files were deleted during a backup that allows that.
         unexplained_paths: Those of them for which restic gave no cause; the caller checks them.
     """
@@ -54,6 +55,7 @@ class Output:
         self.errors: collections.deque[str] = collections.deque(maxlen=_ERROR_LINES_MAX)
         self.abort: tuple[Failure, str] | None = None
         self.file_error = ""
+        self.is_file_error_vague = False
         self.has_vanished_files = False
         self.unexplained_paths: list[str] = []
         self._secrets = [
@@ -85,6 +87,7 @@ class Output:
         """Fail the backup because of a file."""
         if not self.file_error:
             self.file_error = self._clean(f"{path}: {cause}" if cause else path)
+            self.is_file_error_vague = not cause or "no space left" in cause.lower()
             self.abort = self.abort or (Failure.UNREADABLE, self.file_error)
 
     def find_failure(self) -> tuple[Failure, str]:

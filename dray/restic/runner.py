@@ -10,6 +10,7 @@ import errno
 import json
 import os
 import re
+import shutil
 import socket
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -32,6 +33,7 @@ _STALE_LOCK_AGE_S: Final = 1_800  # restic's; it refreshes a live lock every 5 m
 _INSPECTED_LOCKS_MAX: Final = 32
 _FILE_SYSTEM_TIMEOUT_S: Final = 60.0
 _INCOMPLETE_STATUS: Final = 3
+_PACK_BYTES: Final = 16 * 2**20  # restic assembles packs of this size in the work directory
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,6 +152,11 @@ class Runner:
         if status == _INCOMPLETE_STATUS and not output.file_error:
             output.add_unreadable_file("restic did not name it", "")
         failure, line = output.find_failure()
+        if failure is Failure.UNREADABLE and output.is_file_error_vague:
+            # 0.14 blames the file that it was reading when it could not write a pack.
+            usage = await self.call_file_system(shutil.disk_usage, self.work_directory)
+            if usage.free < _PACK_BYTES:
+                failure, line = Failure.LOCAL_DISK_FULL, str(self.work_directory)
         raise self.build_error(failure, line or f"exit status {status}")
 
     async def read_json(self, *arguments: str) -> tuple[Any, Output]:

@@ -315,6 +315,19 @@ def test_a_full_local_disk_and_damaged_data_are_told_apart(tmp_path, repository,
     fail(restore(repository, snapshot_id, tmp_path / "out"), "damaged")
 
 
+@pytest.mark.parametrize(("size", "reason"), [("100k", "local-disk-full"), ("64m", "unreadable")])
+def test_a_file_without_a_cause_is_not_blamed_for_a_full_disk(
+    tmp_path, monkeypatch, repository, target, volume, size, reason
+):
+    """The workers of restic 0.14 race, and the one that has no cause may report first."""
+    run(back_up(repository, volume))
+    line = '{"message_type":"error","error":{},"during":"archival","item":"large"}'
+    script = f"""case $* in *--force*) echo '{line}' >&2; exit 1;; esac; exec $RESTIC "$@" """
+    wrap_restic(tmp_path, monkeypatch, script)
+    with mount_tmpfs(tmp_path / "small", size) as small:
+        fail(back_up(open_repository(small, target), _fill(volume)), reason)
+
+
 def _fill(volume):
     (volume / "large").write_bytes(os.urandom(2_000_000))
     return volume
