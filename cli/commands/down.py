@@ -209,7 +209,7 @@ async def _remove_project_and_wait(
     volumes = ""
     if before is not None:
         after = await try_fetch_inventory(client)
-        count, notes = summarize_volume_removal(project, reply.volumes, before, after)
+        count, notes = summarize_volume_removal(project, reply.volumes, before, after, kept)
         volumes = f", {pluralize(count, 'volume')}" if count else ""
         for note in notes:
             context.warn(note)
