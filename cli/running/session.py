@@ -100,9 +100,10 @@ class _RunSession:
         task = await self._wait_for(AttemptState.STARTING)
         if not (task and task.observed and task.observed.state is AttemptState.STARTING):
             return await self._fetch_exit_code() or ExitCode.REFUSED
-        helpers = [asyncio.create_task(work) for work in (self._run_hooks(), self._stop_if_asked())]
+        hooks, stopping = map(asyncio.create_task, (self._run_hooks(), self._stop_if_asked()))
         try:
             status = await self._relay_streams(TaskTarget(task.task_id, self._run.project))
+            await asyncio.wait({hooks}, timeout=END_TIMEOUT_S)  # a result may be in transit
         except DrayError as error:
             if self._has_started:  # its node decides whether it continues
                 raise Unavailable(
@@ -113,7 +114,7 @@ class _RunSession:
             self._context.warn(f"{self._name} did not start: {error}")
             status = _NOT_STARTED_EXIT_CODE
         finally:
-            await cancel_and_wait(*helpers)
+            await cancel_and_wait(hooks, stopping)
         with contextlib.suppress(DrayError):  # the exit code matters more
             try:
                 async with asyncio.timeout(END_TIMEOUT_S):
@@ -160,16 +161,20 @@ class _RunSession:
         if not self._run.is_from_files or spec.mode.kind in JOB_KINDS:  # a node runs those of a job
             return
         for hook in spec.task.container.post_start:
+            name = f"post_start `{' '.join(hook.command)}`"
             try:
                 status = await self._run_hook(hook)
-                failure = "" if status in (0, _KILLED_EXIT_CODE) else f"exit code {status}"
+                failure = f"exit code {status}"
             except (NotFound, FailedPrecondition):  # the container has exited
-                return
+                status = _KILLED_EXIT_CODE
             except DrayError as error:
-                failure = error.message
-            if failure:
+                status, failure = None, error.message
+            if status == _KILLED_EXIT_CODE:
+                self._context.warn(f"warning: the run ended before {name} had finished")
+                return
+            if status != 0:
                 self._has_hook_failed = True
-                self._context.warn(f"post_start `{' '.join(hook.command)}` failed: {failure}")
+                self._context.warn(f"{name} failed: {failure}")
                 return
 
     async def _run_hook(self, hook: Hook) -> int | None:
