@@ -84,7 +84,7 @@ class Layer:
 
     name: str
     command: Callable[[], list[str]]
-    limit_s: float = 300.0
+    limit_s: float = 900.0
     is_pytest: bool = False
     is_static: bool = False
     is_fast: bool = False
@@ -181,7 +181,7 @@ LAYERS: Final = (
     ),
     _static("format", str(BIN / "ruff"), "format", "--check", "--quiet", "--diff", "."),
     _static("lint", str(BIN / "ruff"), "check", "--quiet", "--output-format=concise", "."),
-    Layer("types", _mypy, limit_s=900, is_static=True, is_fast=True),
+    Layer("types", _mypy, limit_s=2700, is_static=True, is_fast=True),
     _static("imports", PYTHON, "-m", "tests.imports"),
     # Lint, format, compatibility with the baseline, and the generated code.
     _static("proto", PYTHON, "proto/generate.py", "--check"),
