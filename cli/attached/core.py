@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from dray.deploy.rollout.exits import STOPPED_EXIT_CODE, ContainerExit
@@ -40,10 +40,18 @@ class AbortPolicy:
                 return ended
         return None
 
-    def choose_exit_code(self, exits: Sequence[ContainerExit]) -> int:
-        """Return the command's exit code after these exits."""
+    def choose_exit_code(
+        self, exits: Sequence[ContainerExit], awaited: Collection[str] = ()
+    ) -> int:
+        """Return the command's exit code after these exits.
+
+        Args:
+            awaited: The services that others still need to become healthy.
+        """
         cause = self.find_cause(exits)
-        if cause is not None and cause.slot.service in self.required - {self.code_from}:
+        if cause is not None and cause.slot.service in {*self.required, *awaited} - {
+            self.code_from
+        }:
             return 1
         if self.code_from:
             codes = [ended.status for ended in exits if ended.slot.service == self.code_from]

@@ -80,7 +80,8 @@ class Foreground:
             with _catch_signals() as interrupted:
                 warn("following the logs; Ctrl-C stops the services")
                 await self._wait_for_end(poller, interrupted)
-        status = policy.choose_exit_code(self._exits)
+        awaited = [dependency for _, dependency in poller.list_awaited_healthy()]
+        status = policy.choose_exit_code(self._exits, awaited)
         if interrupted.is_set():
             warn("stopping the services; another Ctrl-C stops waiting for that")
             status = ExitCode.INTERRUPTED

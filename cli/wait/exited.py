@@ -104,17 +104,24 @@ class ExitPoller:
         elif now_s - self._unblocked_at_s >= BLOCKED_TIMEOUT_S:
             raise self._build_error(blocked[0], f"cannot start: {blocked[1]}")
 
+    def list_awaited_healthy(self) -> list[tuple[str, str]]:
+        """Return pairs of a service that has not started, and one that must be healthy first."""
+        return [
+            (name, other.service)
+            for name in sorted(self.list_unstarted())
+            for other in self.services[name].record.spec.depends_on
+            if other.required and other.condition is DependencyCondition.HEALTHY
+        ]
+
     def _find_blocked(self) -> Iterator[tuple[str, str]]:
         awaited = filter(self._tracker.is_awaited, self.tasks)
         unhealthy = {task.slot.service for task in awaited if task.state is SlotState.UNHEALTHY}
         for name in sorted(self.list_unstarted()):
-            service = self.services[name]
-            if service.blocked_reason:
-                yield name, service.blocked_reason
-            for other in service.record.spec.depends_on:
-                needs_health = other.required and other.condition is DependencyCondition.HEALTHY
-                if needs_health and other.service in unhealthy:
-                    yield name, f"it depends on {other.service}, which is unhealthy"
+            if reason := self.services[name].blocked_reason:
+                yield name, reason
+        for name, dependency in self.list_awaited_healthy():
+            if dependency in unhealthy:
+                yield name, f"it depends on {dependency}, which is unhealthy"
 
     def _build_error(self, name: str, text: str) -> FailedPrecondition:
         target = f"{self._project}/{name}"

@@ -104,6 +104,13 @@ def test_exits_decide_the_exit_code(flags, codes, cause, status):
     assert (ended and ended.slot.service, policy.choose_exit_code(exits)) == (cause, status)
 
 
+@pytest.mark.parametrize("flags", [FROM_TESTS, {"on_exit": True}])
+def test_a_dependency_that_exits_before_it_is_healthy_fails(flags):
+    """Also with code 0: the tests never ran."""
+    policy = AbortPolicy(frozenset({"db", "tests"}), **flags)
+    assert policy.choose_exit_code([ContainerExit(a_slot(1, "db"), 0)], awaited=["db"]) == 1
+
+
 @pytest.mark.parametrize(
     "flag", ["-d", "--wait", "--watch", "--timeout=1", "--attach-dependencies"]
 )
