@@ -24,6 +24,8 @@ if TYPE_CHECKING:
 
 STDIN_READ_BYTES_MAX: Final = 32_768  # read at once
 QUEUED_INPUTS_MAX: Final = 64  # queued input chunks; when full, reading pauses
+# A signal to a pipeline also ends the program that writes the input, and may be handled later.
+END_OF_INPUT_DELAY_S: Final = 0.1
 _FORWARDED_SIGNALS: Final = (
     signal.SIGINT,
     signal.SIGTERM,
@@ -50,12 +52,15 @@ class AttachedTerminal:
         is_raw: bool,
         has_input: bool = True,
         intercept: Callable[[signal.Signals], bool] | None = None,
+        intercept_end: Callable[[], bool] | None = None,
     ) -> None:
         """Attach to a command; with `is_raw` keys go to it one by one, Ctrl-C included.
 
         Args:
             intercept: Returns whether it has handled a signal, which is then not forwarded.
+            intercept_end: The same for the end of piped input.
         """
+        self._intercept_end = intercept_end
         self._has_input = has_input
         self._intercept = intercept
         self._signals = [
@@ -112,13 +117,19 @@ class AttachedTerminal:
 
     async def _read_stdin(self) -> None:
         """Read what is typed or piped until its end, no faster than it can be sent."""
+        has_data = False
         try:
             while self._has_input and (data := await _read_chunk(sys.stdin.fileno())):
+                has_data = True
                 await self._input_queue.put(ExecInput(stdin=data))
         except OSError as error:
             # `nohup` leaves an unreadable descriptor, and so does a terminal that has hung up.
             if error.errno != errno.EBADF and not self._is_raw_mode:
                 raise
+        if has_data and self._intercept_end is not None and not sys.stdin.isatty():
+            await asyncio.sleep(END_OF_INPUT_DELAY_S)
+            if self._intercept_end():
+                return
         await self._input_queue.put(ExecInput(stdin_end=True))
 
     async def _send_queued_input(self) -> None:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from dray.client import Client
 
 END_TIMEOUT_S: Final = 10.0  # from the exit until the cluster has freed the run's name and ports
+INTERRUPT_WINDOW_S: Final = 5.0  # input that ends this soon after SIGINT was ended by it
 _NOT_STARTED_EXIT_CODE: Final = 125  # as the cluster records it
 _KILLED_EXIT_CODE: Final = 137
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
@@ -70,7 +71,8 @@ class _RunSession:
         self._name, self._number = created.run, created.number
         self._follower = JobRunFollower(client, context, run.project, created.run)
         self._stop_requested = asyncio.Event()
-        self._was_interrupted = self._was_stopped = False
+        self._interrupted_at_s: float | None = None
+        self._was_stopped = False
         self._has_started = self._has_hook_failed = False
 
     async def detach(self) -> int:
@@ -133,19 +135,35 @@ class _RunSession:
             await anext(outputs)  # input that crosses a refusal would hide it
             self._has_started = True
             async with AttachedTerminal(
-                session, is_raw=tty and stdin, has_input=stdin, intercept=self._intercept_signal
+                session,
+                is_raw=tty and stdin,
+                has_input=stdin,
+                intercept=self._intercept_signal,
+                intercept_end=self._intercept_end_of_input,
             ) as terminal:
                 return await terminal.copy_output(outputs)
 
     def _intercept_signal(self, number: signal.Signals) -> bool:
         """Stop the run on SIGTERM, SIGHUP or a second SIGINT, which its program may ignore."""
-        is_interrupt = number is signal.SIGINT
-        should_stop = number in _STOP_SIGNALS or (is_interrupt and self._was_interrupted)
-        self._was_interrupted |= is_interrupt
-        if should_stop:
-            self._was_stopped = True
-            self._stop_requested.set()
-        return should_stop
+        if number is signal.SIGINT and self._interrupted_at_s is None:
+            self._interrupted_at_s = self._client.clock.monotonic_s()
+        elif number in (signal.SIGINT, *_STOP_SIGNALS):
+            self._request_stop()
+            return True
+        return False
+
+    def _intercept_end_of_input(self) -> bool:
+        """Stop the run instead if a signal has cut its input: half a dump must not look whole."""
+        at_s, now_s = self._interrupted_at_s, self._client.clock.monotonic_s()
+        if at_s is not None and now_s - at_s < INTERRUPT_WINDOW_S:
+            self._request_stop()
+        if self._was_stopped:
+            self._context.warn(f"stopping {self._name}, whose input was cut off")
+        return self._was_stopped
+
+    def _request_stop(self) -> None:
+        self._was_stopped = True
+        self._stop_requested.set()
 
     async def _stop_if_asked(self) -> None:
         while await self._stop_requested.wait():

@@ -95,3 +95,25 @@ def test_a_run_whose_client_dies_gets_no_end_of_input(cluster: Cluster) -> None:
         client.wait(60)
     cluster.wait(lambda: runs_of(cluster, "web")[0]["exit_code"] == 137, "the run is killed")
     assert "whole" not in cluster.dray("logs", f"shop/web-run-{runs_of(cluster, 'web')[0]['run']}")
+
+
+@pytest.mark.timeout(300)
+def test_a_signal_to_a_pipeline_is_no_end_of_input(cluster: Cluster) -> None:
+    """It also ends the program that writes the dump, as Ctrl-C and `timeout` do."""
+    cluster.up(COMPOSE.partition("  migrate:")[0].replace("period: 0s", "period: 2s"))
+    for number in (signal.SIGTERM, signal.SIGINT):
+        reading, writing = os.pipe()
+        client = cluster.lab.host(1).popen(
+            [*DRAY, "run", "shop/web", "sh", "-c", "trap '' INT TERM; cat; echo whole"],
+            stdin=reading,
+            stdout=subprocess.PIPE,
+            environment=cluster.access,
+        )
+        os.close(reading)
+        with client.stdout as lines:
+            with os.fdopen(writing, "wb", 0) as dump:
+                dump.write(b"half\n")
+                assert lines.readline() == b"half\n"
+                client.send_signal(number)
+            assert lines.read() == b""
+        assert client.wait(60) != 0
