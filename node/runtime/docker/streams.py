@@ -66,7 +66,7 @@ async def open_logs(
         extent = await asyncio.to_thread(scan_log, file, query.since_unix_ns or 0, query.tail_lines)
     path = f"/containers/{container_id}/logs"
     async with client.stream("GET", path, query=_build_log_params(query)) as stream:
-        if stream.status == 404:
+        if stream.status in (404, 409):  # 409: it is being removed
             yield _empty_log()
         elif stream.status >= 400:
             raise await _read_log_error(stream)

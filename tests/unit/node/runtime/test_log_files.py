@@ -43,6 +43,7 @@ class Engine:
         self.path = directory / "c-json.log"
         self.response = b""
         self.is_tty = False
+        self.status = 200
 
     async def call(self, *_: object) -> dict[str, object]:
         """Inspect the container."""
@@ -52,7 +53,9 @@ class Engine:
     @contextlib.asynccontextmanager
     async def stream(self, *_: object, **__: object) -> AsyncIterator[EngineStream]:
         """Send the prepared response."""
-        yield stream(self.response)
+        response = stream(self.response)
+        response.status = self.status
+        yield response
 
     async def write(self, *newest_first: bytes) -> None:
         """Write the log's files."""
@@ -150,3 +153,9 @@ async def test_an_error_stays_if_the_file_cannot_replace_the_engine(engine: Engi
     await engine.write(records(1) + b"\0" + records(2))
     with pytest.raises(PeerMisbehaved):
         await engine.read(frames(1) + ERROR_FRAME, follow=True)
+
+
+async def test_a_container_that_is_being_removed_has_no_lines(engine: Engine) -> None:
+    """An error would be reported as the loss of its node."""
+    engine.status = 409
+    assert await engine.read(b'{"message": "marked for removal"}', follow=True) == []
