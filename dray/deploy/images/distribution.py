@@ -33,6 +33,7 @@ if TYPE_CHECKING:
 
 CONCURRENT_QUERIES_MAX: Final = 16
 CONCURRENT_TRANSFERS_MAX: Final = 4  # nodes that receive the image at the same time
+SILENCE_MAX_S: Final = 10.0  # without a terminal, a longer transfer gets a line
 SOURCES_TRIED_MAX: Final = 2  # for one node, before the image is uploaded to it
 
 
@@ -171,6 +172,9 @@ class ImageDistribution:
 
     async def _retry_whole(self, node: str, transfer: Callable[[int], Awaitable[None]]) -> None:
         """Transfer the layers that a node lacks; all layers, if it cannot load those."""
+        note = f"still sending {self._reference} to {node}"
+        announce = partial(self._progress.print_line, note, is_progress=True)
+        timer = asyncio.get_running_loop().call_later(SILENCE_MAX_S, announce)
         try:
             await transfer(self._held_layers[node])
         except InvalidRequest as error:
@@ -180,6 +184,8 @@ class ImageDistribution:
             text = f"{node} cannot reuse its layers of {self._reference}: {error.message}"
             self._progress.print_line(f"{text}; sending all layers")
             await transfer(0)
+        finally:
+            timer.cancel()
 
     async def _copy(self, node: str, source: str, held_layers: int) -> None:
         self._progress.record_progress("sending", self._reference, node, 0)
