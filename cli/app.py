@@ -53,6 +53,7 @@ HELP_COLUMNS_MAX: Final = 100  # longer lines are hard to read
 VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
     "Project": {
         "up": "deploy a project, or update it from its Compose file",
+        "build": "build the images of a project, without deploying them",
         "watch": "deploy a project, and update it when its files change",
         "down": "stop and remove a project, or some of its services",
         "ls": "list projects",

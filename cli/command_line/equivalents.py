@@ -17,7 +17,6 @@ _HINTS_BY_FOREIGN_COMMAND: Final[Mapping[str, str]] = {
     "apply": "`dray up -f FILE`",
     "attach": "`dray logs -f SERVICE` follows its output",
     "bridge": "dray runs Compose files without conversion: `dray up`",
-    "build": "`dray up --build` builds the images and deploys them",
     "commit": "run `docker commit` on the node; `dray ps -q SERVICE` prints the container's id",
     "create": "`dray up` creates services and starts them",
     "delete": "`dray down SERVICE` removes a service, `dray down` its project",
@@ -93,6 +92,12 @@ _HINTS_BY_VERB_AND_FLAG: Final[Mapping[str, Mapping[str, str]]] = {
         "--no-ansi": "write `--ansi never`",
         "--parallel": "`deploy.update_config.parallelism` limits a service's updates",
         "--verbose": "`dray events` and `dray explain SERVICE` show what happens, and why",
+    },
+    "build": {
+        "--builder": "set BUILDX_BUILDER",
+        "--push": "`dray up` pushes the images that name a registry",
+        **dict.fromkeys(("--provenance", "--sbom", "--ssh"), "set it under `build:` in the file"),
+        **dict.fromkeys(("--check", "--print", "-m", "--memory"), "use `docker compose build`"),
     },
     "config": {
         "--lock-image-digests": _DIGESTS_HINT,

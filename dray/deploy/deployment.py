@@ -147,6 +147,10 @@ class Deployment:
             self._output.warn(f"warning: {warning}")
         return describe_source_change(name, old_source, self._source)
 
+    def select_services(self) -> Loaded:
+        """Return the project with the selected services and their builds; needs no cluster."""
+        return _select_services(self._options, self.loaded)
+
     @property
     def has_pre_stop(self) -> bool:
         """Whether a deployed service has a `pre_stop` hook; known after `prepare`."""

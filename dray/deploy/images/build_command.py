@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Collection, Container, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from dray.compose import Build
@@ -61,6 +61,14 @@ class BuildCommand:
     image: str
     command: tuple[str, ...]
     stdin: str = ""
+
+
+def override_build(build: Build, arguments: Sequence[str], **switches: bool) -> Build:
+    """Return a build with further NAME[=VALUE] arguments, and with the true switches set."""
+    options: dict[str, Any] = {**build.options, **{key: True for key in switches if switches[key]}}
+    parts = (argument.partition("=") for argument in arguments)
+    added = {name: value if has_value else None for name, has_value, value in parts}
+    return replace(build, options={**options, "args": {**(options.get("args") or {}), **added}})
 
 
 def make_build_command(

@@ -6,7 +6,7 @@ import dataclasses
 import io
 import os
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any, Final, cast
+from typing import Any, Final, TextIO, cast
 
 from dray.compose import Build, Loaded
 from dray.deploy.images.build_command import make_build_command, select_builds
@@ -129,12 +129,8 @@ def _build_and_push(
     config = cast("dict[str, Any]", loaded.config)
     images = {spec.service: spec.image for spec in loaded.builds}
     present = {} if options.build else inspect_local_images(images.values())
-    for spec in select_builds(loaded.builds, config["services"], present, is_forced=options.build):
-        platform = config["services"][spec.service].get("platform") or ""
-        secrets, variables = _pass_resolved_secrets(loaded, spec)
-        command = make_build_command(spec, secrets, images, platform)
-        err = io.StringIO() if options.quiet_build else output.err  # a failure quotes its end
-        build_image(command, err, {**environment, **variables})
+    builds = select_builds(loaded.builds, config["services"], present, is_forced=options.build)
+    run_builds(builds, loaded, environment, None if options.quiet_build else output.err)
     to_push = {
         reference: image
         for reference, image in inspect_local_images(images.values()).items()
@@ -148,6 +144,19 @@ def _build_and_push(
     for reference, image in to_push.items():
         if f"{reference}@{image.registry_digest}" not in pushed:
             push_image(reference, output.err)
+
+
+def run_builds(
+    builds: Iterable[Build], loaded: Loaded, environment: Mapping[str, str], err: TextIO | None
+) -> None:
+    """Run some of a project's builds in turn. Without `err`, only a failure quotes their output."""
+    services = cast("dict[str, Any]", loaded.config["services"])
+    images = {spec.service: spec.image for spec in loaded.builds}
+    for spec in builds:
+        platform = services[spec.service].get("platform") or ""
+        secrets, variables = _pass_resolved_secrets(loaded, spec)
+        command = make_build_command(spec, secrets, images, platform)
+        build_image(command, err or io.StringIO(), {**environment, **variables})
 
 
 def _pass_resolved_secrets(loaded: Loaded, build: Build) -> tuple[dict[str, Any], dict[str, str]]:
