@@ -1,1 +1,1 @@
-"""Fences singleton tasks: kills them when their lease expires, without Docker or the daemon."""
+"""Kills containers without Docker or the daemon: singletons, and runs whose input was cut."""

@@ -369,6 +369,14 @@ class ProcessStreams(Protocol):
         ...
 
 
+class Attachment(ProcessStreams, Protocol):
+    """The standard streams of a container's main process."""
+
+    def share_input(self) -> int | None:
+        """Return the descriptor whose closing ends the input, if any; stop buffering writes."""
+        ...
+
+
 class ExecSession(ProcessStreams, Protocol):
     """A command that runs beside a container's main process."""
 
@@ -680,9 +688,7 @@ class Runtime(Protocol):
         """Return whether rotation may have dropped lines of a container's log; False if unknown."""
         ...
 
-    def attach(
-        self, container_id: str, *, tty: bool
-    ) -> AbstractAsyncContextManager[ProcessStreams]:
+    def attach(self, container_id: str, *, tty: bool) -> AbstractAsyncContextManager[Attachment]:
         """Connect to a container's main process; before its start, no output is missed.
 
         There is no time limit. The output ends early if the engine restarts.

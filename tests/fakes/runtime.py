@@ -90,6 +90,9 @@ class FakeExec:
         self._size = request.terminal_size or (80, 24)
         self._code: asyncio.Future[int] = asyncio.get_running_loop().create_future()
 
+    def share_input(self) -> None:
+        """Return nothing: the input has no descriptor."""
+
     async def output(self) -> AsyncIterator[tuple[LogStream, bytes]]:
         """Yield output as it arrives, in order, until the command ends."""
         program, newline = self._program, b"\r\n" if self._request.tty else b"\n"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from typing import Final
 
 from dray.convert import from_proto
@@ -13,10 +14,11 @@ from dray.node.agent.core.stop_gate import StopCause, decide_stop
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.lifecycle import stop_container
 from dray.node.daemon.node import Node
-from dray.node.runtime.interface import LogStream, ProcessStreams
+from dray.node.runtime.interface import Attachment, LogStream
 from dray.node.session.relays import Relay
 from dray.node.system.signals import cancel_and_discard
 from dray.utils.polling import poll
+from dray.utils.processes import Worker
 from dray.views import ExecInput, ExecOutput, ExecStart
 
 BUFFER_BYTES_MAX: Final = 262_144
@@ -50,10 +52,11 @@ async def serve_attach(node: Node, relay: Relay, start: ExecStart) -> None:
                 await streams.resize(start.size.columns, start.size.rows)
             await relay.run_until_closed(attached.send_output(), attached.forward_input(spec.tty))
         finally:
-            if attached.needs_input:
-                client.is_lost = True
-                if not await _kill(node, state.container_id, spec):
-                    node.agent.run_in_background(_retry_kill(node, state.container_id, spec))
+            async with attached.input_holder:
+                if attached.needs_input:
+                    client.is_lost = True
+                    if not await _kill(node, state.container_id, spec):
+                        node.agent.run_in_background(_retry_kill(node, state.container_id, spec))
 
 
 async def _kill(node: Node, container_id: str, spec: ContainerSpec) -> bool:
@@ -76,19 +79,21 @@ class _AttachedRun:
 
     Attributes:
         needs_input: The container is starting, or has got a part of its input.
+        input_holder: Ends the process that kills the container if this daemon dies meanwhile.
     """
 
     def __init__(
         self,
         node: Node,
         relay: Relay,
-        streams: ProcessStreams,
+        streams: Attachment,
         state: TaskState,
         *,
         needs_input: bool,
     ) -> None:
         self.needs_input = needs_input
-        self._is_disconnected = False
+        self.input_holder = contextlib.AsyncExitStack()
+        self._has_input = self._is_disconnected = False
         self._has_exited = False
         self._node = node
         self._relay = relay
@@ -114,16 +119,36 @@ class _AttachedRun:
         while (message := await self._relay.read()) is not None:
             received = from_proto(message.exec_input, ExecInput, name="exec_input")
             if received.stdin is not None:
-                self.needs_input = not self._has_exited
+                if not self._has_input:
+                    await self._start_input_holder()
+                self.needs_input, self._has_input = not self._has_exited, True
                 with contextlib.suppress(Unavailable):  # it exited without reading all input
                     await self._streams.write(received.stdin)
             elif received.stdin_end and not is_tty:  # a terminal's input has no end
                 self.needs_input &= self._is_disconnected  # the end no longer reaches it
+                await self.input_holder.aclose()
                 await self._streams.close_input()
             elif received.resize is not None:
                 await self._streams.resize(received.resize.columns, received.resize.rows)
             elif received.signal is not None:
                 await self._streams.send_signal(received.signal)
+
+    async def _start_input_holder(self) -> None:
+        if (descriptor := self._streams.share_input()) is None:
+            return
+        argv = (
+            sys.executable,
+            "-P",
+            "-m",
+            "dray.node.guard.input_holder",
+            self._state.container_id,
+        )
+        try:
+            worker = await Worker.start(argv, pass_fds=[descriptor], start_new_session=True)
+        except OSError as error:
+            self.needs_input = True
+            raise Unavailable(f"cannot guard the input of the run: {error.strerror}") from error
+        await self.input_holder.enter_async_context(worker)
 
     async def send_output(self) -> None:
         """Send all output and the exit code, then wait for the user to end the call."""

@@ -99,6 +99,7 @@ from dray.node.runtime.docker.storage import (
 )
 from dray.node.runtime.docker.streams import open_archive, open_exec, open_logs, send_archive
 from dray.node.runtime.interface import (
+    Attachment,
     Container,
     ContainerMounts,
     ContainerRequest,
@@ -111,7 +112,6 @@ from dray.node.runtime.interface import (
     LocalLayers,
     LogChunk,
     LogQuery,
-    ProcessStreams,
     PullProgress,
     PullResult,
     RefusalKind,
@@ -596,9 +596,7 @@ class DockerRuntime:
         details = await self._inspect_raw(container_id)
         return details is not None and await is_log_rotated(self._client, details)
 
-    def attach(
-        self, container_id: str, *, tty: bool
-    ) -> AbstractAsyncContextManager[ProcessStreams]:
+    def attach(self, container_id: str, *, tty: bool) -> AbstractAsyncContextManager[Attachment]:
         """Connect to a container's main process."""
         from dray.node.runtime.docker.attach import open_attachment
 

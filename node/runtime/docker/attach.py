@@ -18,7 +18,7 @@ _DETACH_KEYS: Final = "ctrl-@,ctrl-^,ctrl-_,ctrl-],ctrl-^,ctrl-_"
 
 
 class DockerAttachment:
-    """The `ProcessStreams` of a container.
+    """The `Attachment` of a container.
 
     Input has a connection of its own: the engine resets one that has unread input when the
     container exits, which would discard the last output.
@@ -46,6 +46,11 @@ class DockerAttachment:
     async def write(self, data: bytes) -> None:
         """Send input; waits while the container does not read."""
         await self._stdin.write(data)
+
+    def share_input(self) -> int | None:
+        """Return the input's connection; None if it is closed, or is a terminal's."""
+        descriptor = -1 if self._tty else self._stdin.share_socket()
+        return descriptor if descriptor >= 0 else None
 
     async def close_input(self) -> None:
         """Tell the container that there is no more input."""

@@ -186,6 +186,11 @@ class EngineStream:
         except OSError as err:
             raise Unavailable("the connection to the Docker Engine broke") from err
 
+    def share_socket(self) -> int:
+        """Return the connection's descriptor; from now on, a write leaves nothing in a buffer."""
+        self._writer.transport.set_write_buffer_limits(0)
+        return int(self._writer.get_extra_info("socket").fileno())
+
     def write_eof(self) -> None:
         """Close the connection's input direction."""
         with contextlib.suppress(OSError):

@@ -77,8 +77,9 @@ def test_jobs(cluster: Cluster) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_a_run_whose_client_dies_gets_no_end_of_input(cluster: Cluster) -> None:
-    """It would take half a dump for a whole one."""
+@pytest.mark.parametrize("victim", ["client", "daemon"])
+def test_a_crash_is_no_end_of_input(cluster: Cluster, victim: str) -> None:
+    """The run would take half a dump for a whole one."""
     cluster.up(COMPOSE.partition("  migrate:")[0])
     reading, writing = os.pipe()
     client = cluster.lab.host(1).popen(
@@ -91,8 +92,15 @@ def test_a_run_whose_client_dies_gets_no_end_of_input(cluster: Cluster) -> None:
     with os.fdopen(writing, "wb", 0) as dump, client.stdout as lines:
         dump.write(b"half\n")
         assert lines.readline() == b"half\n"
-        client.send_signal(signal.SIGKILL)
-        client.wait(60)
+        if victim == "client":
+            client.send_signal(signal.SIGKILL)
+        else:
+            name = runs_of(cluster, "web")[0]["nodes"][0]
+            host = next(host for host in cluster.lab.hosts if host.name == name)
+            cluster.nodes[host.index].kill()
+            cluster.start_node(host)
+            cluster.wait_ready(len(cluster.nodes))
+        assert client.wait(60) != 0
     cluster.wait(lambda: runs_of(cluster, "web")[0]["exit_code"] == 137, "the run is killed")
     assert "whole" not in cluster.dray("logs", f"shop/web-run-{runs_of(cluster, 'web')[0]['run']}")
 
