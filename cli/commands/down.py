@@ -147,25 +147,37 @@ async def _check_unselected(
     warn_about_unselected(context, "down", unselected)
     kept = await _find_unselected_volumes(client, local) if args.volumes and flags else set()
     if kept:
+        names = (key.replace("@", " (anonymous)") for key in sorted(kept))
         context.warn(
             f"note: without {' '.join(flags)}, -v keeps the volumes that no active service uses: "
-            f"{', '.join(sorted(kept))}; `dray volume rm` removes them"
+            f"{', '.join(names)}; `dray volume rm` removes them"
         )
     return kept
 
 
 async def _find_unselected_volumes(client: Client, local: Loaded) -> set[str]:
-    """Return the keys of the project's volumes that may exist, and no selected service mounts."""
+    """Return the keys of the project's volumes that may exist, and no selected service mounts.
+
+    `db@` stands for the anonymous volumes of db.
+    """
     from dray.cli.storage.cleanup import try_fetch_inventory
+    from dray.cluster.anonymous_volumes import parse_anonymous_key
+    from dray.names import job_of_run
 
     spec = (await client.get_project(local.project.name, with_environment=False)).spec
     assert spec is not None
+    inventory = await try_fetch_inventory(client)
+    volumes = (volume for node in inventory.storage_by_node.values() for volume in node.volumes)
+    stored = {volume.key for volume in volumes if volume.project == spec.name}
     keys = {volume.key for volume in spec.volumes if not volume.external}
-    keys -= _list_volume_keys(local.project.services)
-    if keys and not (inventory := await try_fetch_inventory(client)).skipped_node_messages:
-        stored = (volume for node in inventory.storage_by_node.values() for volume in node.volumes)
-        keys &= {volume.key for volume in stored if volume.project == spec.name}
-    return keys
+    owners = {key.service for key in map(parse_anonymous_key, stored) if key}
+    if inventory.skipped_node_messages:
+        owners |= {*local.declared_services, *(service.name for service in spec.services)}
+    else:
+        keys &= stored
+    selected = {service.name for service in local.project.services}
+    owners = {name for name in owners - selected if job_of_run(name) not in selected}
+    return keys - _list_volume_keys(local.project.services) | {f"{name}@" for name in owners}
 
 
 def _list_volume_keys(services: Iterable[ServiceSpec]) -> set[str]:
@@ -209,7 +221,7 @@ async def _remove_project_and_wait(
     volumes = ""
     if before is not None:
         after = await try_fetch_inventory(client)
-        count, notes = summarize_volume_removal(project, reply.volumes, before, after, kept)
+        count, notes = summarize_volume_removal(project, reply.volumes, before, after)
         volumes = f", {pluralize(count, 'volume')}" if count else ""
         for note in notes:
             context.warn(note)

@@ -57,11 +57,7 @@ async def note_kept_anonymous_volumes(
 
 
 def summarize_volume_removal(
-    project: str,
-    requested: Collection[str],
-    before: StorageInventory,
-    after: StorageInventory,
-    unselected: Collection[str] = (),
+    project: str, requested: Collection[str], before: StorageInventory, after: StorageInventory
 ) -> tuple[int, list[str]]:
     """Return how many of a project's volumes are gone, and a note on each that is not.
 
@@ -70,17 +66,14 @@ def summarize_volume_removal(
         requested: Docker's names of the volumes that the scheduler set out to remove.
         before: What the nodes stored before.
         after: What they store now. Volumes of a node that is missing in either are not counted.
-        unselected: The keys of the volumes that were to be kept.
     """
     notes, kept, existed = [], set(), set()
     for node, storage in after.storage_by_node.items():
         earlier = before.storage_by_node[node].volumes if node in before.storage_by_node else ()
         existed |= {volume.name for volume in earlier if volume.project == project}
         for volume in storage.volumes:
-            if volume.project == project and volume.key in unselected:
-                cause = "no active service uses it"
-            elif volume.project == project:
-                cause = "another project declares it, or the file no longer does"
+            if volume.project == project:
+                cause = "no selected service uses it, or another project declares it"
             elif volume.name in requested:
                 cause = "this project did not create it"
             else:

@@ -2062,8 +2062,8 @@ class RemoveProjectRequest(_message.Message):
 
     @_builtins.property
     def remove_volumes_except(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """If not empty, remove all volumes but those with these keys. Leave `remove_volumes` unset, so
-        that an older scheduler removes none.
+        """If not empty, remove all volumes but those with these keys; "db@" stands for the anonymous
+        volumes of db. Leave `remove_volumes` unset, so that an older scheduler removes none.
         """
 
     def __init__(

@@ -559,7 +559,8 @@ def remove_project(
     """Remove all services of a project; its record is deleted when its last task has stopped.
 
     Args:
-        keep_volumes: The keys of volumes that stay despite `remove_volumes`.
+        keep_volumes: The keys of volumes that stay despite `remove_volumes`; `db@` stands for
+            the anonymous ones of db.
         tasks: How many tasks it has, for the reply.
 
     Raises:
@@ -570,7 +571,10 @@ def remove_project(
     if keep_volumes:  # only declared volumes are removed
         declared = tuple(volume for volume in record.spec.volumes if volume.key not in keep_volumes)
         spec = dataclasses.replace(record.spec, volumes=declared)
-        record = dataclasses.replace(record, spec=spec)
+        owners = {key.removesuffix("@") for key in keep_volumes if key.endswith("@")}
+        record = dataclasses.replace(record, spec=spec, kept_volume_owners=tuple(sorted(owners)))
+    elif remove_volumes:
+        record = dataclasses.replace(record, kept_volume_owners=())
     after = dataclasses.replace(
         record, is_removing=True, undo=None, remove_volumes=remove_volumes or record.remove_volumes
     )

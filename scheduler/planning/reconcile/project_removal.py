@@ -190,7 +190,8 @@ def _volumes_to_remove(
             and (
                 could_expand_to(templates[key], volume)
                 if key in templates
-                else parse_anonymous_key(key)
+                else (anonymous := parse_anonymous_key(key))
+                and anonymous.service not in project.kept_volume_owners
             )
         }
     return frozenset(declared - kept)

@@ -188,6 +188,7 @@ class ProjectRecord:
         undo: What undoes the last apply; None: there is nothing to undo.
         source: The files that it was last deployed from; None: unknown.
         borrowed: The names that it uses and other projects own, sorted.
+        kept_volume_owners: The services whose anonymous volumes stay despite `remove_volumes`.
     """
 
     spec: ProjectSpec
@@ -203,6 +204,7 @@ class ProjectRecord:
     undo: ApplyUndo | None = None
     source: ProjectSource | None = None
     borrowed: tuple[BorrowedName, ...] = ()
+    kept_volume_owners: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

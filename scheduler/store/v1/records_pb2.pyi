@@ -196,6 +196,7 @@ class ProjectRecord(_message.Message):
     UNDO_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     BORROWED_FIELD_NUMBER: _builtins.int
+    KEPT_VOLUME_OWNERS_FIELD_NUMBER: _builtins.int
     created_unix_s: _builtins.float
     """When it was first applied."""
     updated_unix_s: _builtins.float
@@ -238,6 +239,10 @@ class ProjectRecord(_message.Message):
     def borrowed(self) -> _containers.RepeatedCompositeFieldContainer[Global___BorrowedName]:
         """The names that it uses and other projects own, sorted."""
 
+    @_builtins.property
+    def kept_volume_owners(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services whose anonymous volumes stay despite `remove_volumes`, sorted."""
+
     def __init__(
         self,
         *,
@@ -254,10 +259,11 @@ class ProjectRecord(_message.Message):
         undo: Global___ApplyUndo | None = ...,
         source: _spec_pb2.ProjectSource | None = ...,
         borrowed: _abc.Iterable[Global___BorrowedName] | None = ...,
+        kept_volume_owners: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "borrowed", b"borrowed", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_request_id", b"_request_id", "borrowed", b"borrowed", "by", b"by", "contents", b"contents", "counters", b"counters", "created_unix_s", b"created_unix_s", "is_removing", b"is_removing", "kept_volume_owners", b"kept_volume_owners", "promotions", b"promotions", "remove_volumes", b"remove_volumes", "request_id", b"request_id", "source", b"source", "spec", b"spec", "undo", b"undo", "updated_unix_s", b"updated_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__request_id: _TypeAlias = _typing.Literal["request_id"]  # noqa: Y015
     _WhichOneofArgType__request_id: _TypeAlias = _typing.Literal["_request_id", b"_request_id"]  # noqa: Y015

@@ -25,14 +25,6 @@ def test_only_volumes_that_are_gone_are_counted() -> None:
     ]
 
 
-def test_a_volume_of_an_inactive_profile_has_its_own_reason() -> None:
-    """The file still declares it."""
-    volume = StoredVolume("shop_tools", "local", "shop", key="tools")
-    stored = StorageInventory({"n1": StorageAnswer((), (volume,))})
-    notes = ["volume shop_tools is kept on n1: no active service uses it"]
-    assert summarize_volume_removal("shop", (), stored, stored, {"tools"}) == (0, notes)
-
-
 def test_a_node_that_does_not_respond_is_named() -> None:
     """Its volumes are not counted."""
     before, after = (

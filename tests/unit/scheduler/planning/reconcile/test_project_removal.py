@@ -158,6 +158,9 @@ def test_anonymous_volumes_are_removed_with_their_project() -> None:
         VolumeRemoval(node_id(1), "shop", ("own",)),
     )
     assert plan_of(removing(with_volumes=False), observed).volume_removals == ()
+    snapshot = removing()
+    keeping = replace(snapshot.projects["shop"], kept_volume_owners=("db",))
+    assert plan_of(replace(snapshot, projects={"shop": keeping}), observed).volume_removals == ()
 
 
 def test_a_volume_that_is_no_longer_declared_keeps_its_pin() -> None:
