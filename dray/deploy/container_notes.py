@@ -11,7 +11,7 @@ from typing import Final
 
 from dray.access.registry_logins import has_default_proxy
 from dray.compose import Loaded
-from dray.model import EndpointMode, ServiceSpec
+from dray.model import EndpointMode, PullPolicy, ServiceSpec
 
 _DEFAULT_FILE_MODE: Final = 0o444
 _WRITE_BITS: Final = 0o222
@@ -32,6 +32,7 @@ def list_container_warnings(
         *_check_discovery(services, loaded),
         *_check_empty_commands(services),
         *_check_compose_labels(services, loaded),
+        *_check_local_images(services, loaded),
         *(
             f"the replicas of {service.name} share its container_name as a DNS name"
             for service in services
@@ -60,6 +61,16 @@ def _check_empty_commands(services: Sequence[ServiceSpec]) -> Iterator[str]:
                 f"the empty command of {service.name} clears its image's, which `docker compose` "
                 "would run; to run it, remove `command`"
             )
+
+
+def _check_local_images(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
+    images = (service.task.container.image for service in services)
+    local = {image.reference for image in images if image.pull_policy is PullPolicy.NEVER}
+    for reference in sorted(local - {build.image for build in loaded.builds}):
+        yield (
+            f"{reference} is not sent to the nodes, and a rebuild replaces no container; "
+            "`build` gives you both"
+        )
 
 
 def _check_file_modes(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:

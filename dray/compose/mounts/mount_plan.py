@@ -98,6 +98,8 @@ def plan_mounts(
     notes: dict[str, dict[str, None]] = {}
     refused: set[str] = set()
     backed_up = {policy.volume for policy in project.backups}
+    deployed = cluster.deployed_project.services if cluster.deployed_project else ()
+    deployed_names = {service.name for service in deployed}
     for bind in planner.local_binds:
         if is_copied := planner.is_copied(bind):
             plan.copied_mounts.add((bind.service.name, bind.mount.target))
@@ -110,6 +112,8 @@ def plan_mounts(
         elif is_copied:
             if not bind.mount.read_only or not files.is_in_project_directory(bind.path):
                 notes.setdefault("copied to the containers, read-only", {})[path] = None
+            elif bind.service.name not in deployed_names:
+                notes.setdefault("copied, so an edit needs another `dray up`", {})[path] = None
         elif refusal := planner.find_refusal(bind):
             if path not in refused:
                 plan.refusals.append(

@@ -233,3 +233,16 @@ async def test_an_older_cluster_gets_no_pin() -> None:
     assert not cluster.warnings
     with pytest.raises(FailedPrecondition, match="newer version"):
         await cluster.up(pull="always")
+
+
+async def test_a_rebuilt_local_image_is_reported() -> None:
+    """Compose would replace the container, so "unchanged" alone would mislead."""
+    cluster = Cluster(web("app"))
+    cluster.running_reference, cluster.running = "app", {"n1": BUILT}
+    cluster.tagged = {"n1": BUILT, "n2": BUILT}
+    assert await cluster.up(web("app")) is None
+    assert not cluster.warnings
+    cluster.tagged = dict.fromkeys(("n1", "n2"), ImageInfo(image_id="rebuilt-id"))
+    assert await cluster.up(web("app")) is None
+    (warning,) = cluster.warnings
+    assert "--force-recreate web" in warning

@@ -92,6 +92,7 @@ def test_files_become_configs_and_secrets(tmp_path: Path) -> None:
     contents = {config.key: config.content for config in project.configs}
     assert [contents[each.source] for each in container.configs] == [b"nginx.conf", b"start.sh"]
     assert plan.notes == [
+        "copied, so an edit needs another `dray up`: nginx.conf, tls.key",
         "copied to the containers, read-only: start.sh",
         "warning: created empty on the node that runs the service, and kept there: new",
     ]

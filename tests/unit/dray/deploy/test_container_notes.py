@@ -26,6 +26,7 @@ SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
         (SCALED, "__meta_docker_container_label_com_docker_compose_service", "", "dray.service"),
         ({"command": ["label=com.docker.compose.project"]}, "x", "", "dray.project"),
         ({"container_name": "a", "scale": 2}, "x", "", "container_name"),
+        ({"pull_policy": "never"}, "x", "", "rebuild"),
     ],
 )
 def test_warnings_are_for_new_services(tmp_path, service, content, docker, expected):
