@@ -10,6 +10,7 @@ import argparse
 from dray.cli.command_line.arguments import add_compose_flags, select_files
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode
+from dray.errors import NotFound, UsageError
 
 EXAMPLES = {"dray build --no-cache web": "build the image of web from scratch"}
 
@@ -44,7 +45,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     environment = dict(context.settings.environment)
     options = DeployOptions(args.services, no_deps=not args.with_dependencies)
-    loaded = Deployment(select_files(args), options, environment, context).select_services()
+    try:
+        loaded = Deployment(select_files(args), options, environment, context).select_services()
+    except UsageError as error:  # an unknown service or a missing file; Compose exits with 1
+        raise NotFound(error.message, hint=error.hint) from error
     if not loaded.builds:
         context.warn("nothing to build: no selected service has `build`")
     builds = [

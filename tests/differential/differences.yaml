@@ -15,6 +15,12 @@ detach-returns-at-once:
   reason: scripts rely on it
   says: did not wait
 
+usage-errors-are-2:
+  compose: exits with 1 for an unknown flag, or an unknown service in `up`
+  dray: exits with 2
+  reason: scripts tell a mistyped command from a failed deployment
+  says: there is no service
+
 up-waits-until-its-timeout:
   compose: "`up --wait` fails with 1 as soon as a container is unhealthy; `--timeout` is the time to stop"
   dray: waits until `--timeout` or `--wait-timeout`, then exits with 4
@@ -71,6 +77,12 @@ run-start-failure-is-125:
   dray: exits with 125
   reason: scripts tell it from a failure of the command
   says: did not start
+
+run-input-is-not-cut:
+  compose: "`run` passes on the end of piped input that a signal has cut off"
+  dray: stops the container with its input still open; `exec` behaves as in Compose
+  reason: "`psql --single-transaction` would commit half a dump"
+  says: input was cut off
 
 run-is-no-replica:
   compose: a run has its service's labels and health check
@@ -153,9 +165,14 @@ pre-stop-always-runs:
   says: pre_stop also runs
 whole-project-is-affected:
   compose: "`down`, `stop`, `start` and `restart` skip orphans and inactive profiles"
-  dray: includes and names them; `down -v` keeps their named volumes
+  dray: includes and names them; `down -v` keeps their volumes
   reason: these commands act on the deployed project, and scripts rely on that
   says: includes orphans and services of inactive
+volumes-of-one-service-stay:
+  compose: "`down -v SERVICE` removes the service's volumes"
+  dray: refuses it
+  reason: the rest of the project still declares them; `volume rm` removes one
+  says: not of single services
 anonymous-volumes-survive-down:
   compose: "`up` after `down` creates new anonymous volumes"
   dray: "[reuses them](../guides/volumes.md#anonymous-volumes)"
@@ -244,6 +261,12 @@ names-are-in-a-cluster-zone:
   reason: these names are unique in the cluster, and deployed services may have stored them
   says: ""
 
+hostname-is-the-replica:
+  compose: "without `hostname`, a container's host name is its short id"
+  dray: it is `web-1`, which peers resolve too, without a message
+  reason: it outlasts a replacement, and deployed services may have stored it
+  says: ""
+
 containers-have-dray-variables:
   compose: adds no variables of its own
   dray: adds `DRAY_SERVICE`, `DRAY_SLOT` and other `DRAY_*` variables, without a message
@@ -261,6 +284,12 @@ inline-configs-are-read-only:
   dray: mounts it read-only, and warns if its `mode` allows writing
   reason: an edit would be lost at the next restart
   says: is mounted read-only
+
+changed-content-replaces-containers:
+  compose: keeps a container, and its old file, when the `content` or `environment` of a config or secret changes
+  dray: replaces it
+  reason: a changed file must take effect
+  says: 'replaced .*\n +(configs|secrets)'
 
 client-proxies-are-not-passed:
   compose: passes the `proxies` of Docker's `config.json` to containers as variables
@@ -288,3 +317,15 @@ local-directory-is-not-shared:
   dray: "[refuses it](#bind-mounts-of-local-paths), unless the service runs on this machine"
   reason: other nodes do not have the directory
   says: ":ro"
+
+local-images-are-not-followed:
+  compose: runs an image that was built outside the file, and replaces containers after a rebuild
+  dray: runs each node's own copy, and warns; `--force-recreate` replaces them
+  reason: only images with `build` are sent, and named by their content
+  says: a rebuild replaces no container
+
+local-files-are-copied:
+  compose: mounts a local file, so containers see an edit at once
+  dray: "[sends a read-only copy](#bind-mounts-of-local-paths); after an edit, `up` replaces the containers"
+  reason: other nodes do not have the file
+  says: an edit needs another

@@ -188,6 +188,7 @@ what-a-container-sees-of-the-cluster:
     # The host's search domain has every name.
     - {<<: *zone, do: "compose run --rm db sh -c 'nslookup -type=a db | grep ^Name | sort -u'"}
     - {<<: *zone, do: "compose exec db sh -c 'nslookup $(hostname -i)' | sed -n 's/.*name = //p'"}
+    - {do: "compose exec db hostname | grep -c db", differs: {hostname-is-the-replica: [exit, stdout]}}
     - {do: compose exec db sh -c 'echo $DRAY_SERVICE', differs: {containers-have-dray-variables: [stdout]}}
     - {do: docker ps -qf label=com.docker.compose.project=$PROJECT | wc -l, differs: {no-compose-labels: [stdout]}}
 

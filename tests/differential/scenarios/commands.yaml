@@ -207,3 +207,23 @@ version-for-scripts:
   steps:
     - compose version --short | wc -w
     - compose version -f json | $PYTHON -m json.tool >/dev/null
+
+exec-passes-large-binary-data:
+  compose: *one
+  steps:
+    - compose up --wait
+    - head -c 8000000 /dev/urandom >data; compose exec -T web cat <data | cmp - data
+
+exec-reports-a-signal-and-a-stop:
+  compose: *one
+  steps:
+    - compose up --wait
+    - compose exec -T web sh -c 'kill -9 $$'
+    - compose exec -T web sh -c 'echo in; sleep 9999' >log & eventually grep -q in log; compose down >&2; ! wait $!
+
+logs-keep-long-and-unfinished-lines:
+  compose: {services: {web: {<<: *box, command: [sh, -c, "printf '%070000d\\n\\nlast\\n' 7; exec sleep 9999"]}}}
+  steps:
+    - compose up --wait
+    - eventually sh -c 'compose logs web | grep -q last'
+    - compose logs --no-log-prefix web | awk '{print length}'

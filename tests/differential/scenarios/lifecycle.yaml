@@ -134,6 +134,12 @@ down-of-one-service:
     services: {db: {<<: *idle}, web: {<<: *idle, depends_on: [db]}}
   steps: [compose up --wait, compose down web, compose down web]
 
+down-v-of-one-service:
+  compose: {services: {db: {<<: *idle, volumes: ["data:/data"]}, web: *idle}, volumes: {data: }}
+  steps:
+    - compose up --wait >&2 && compose exec db touch /data/rows
+    - {do: compose down -v db, differs: {volumes-of-one-service-stay: [exit, containers, volumes]}}
+
 down-of-a-dependency:
   compose: *pair
   steps: [compose up --wait, compose down db]
@@ -149,12 +155,15 @@ down-by-name-includes-every-profile:
   steps: [compose --profile tools up --wait, compose -p $PROJECT down]
 
 down-without-the-profile:
-  compose: *profiled
+  compose:
+    services: {web: *idle, tool: {<<: *idle, profiles: [tools], volumes: ["data:/data", /anonymous]}}
+    volumes: {data: }
   steps:
     - compose --profile tools up --wait
-    - compose exec tool touch /data/rows
+    - compose exec tool touch /data/rows /anonymous/rows
     - {do: compose down -v, differs: {whole-project-is-affected: [containers]}}
-    - compose run --rm tool ls /data
+    - {do: compose --profile tools up --wait tool, differs: {whole-project-is-affected: [containers]}}
+    - compose exec tool ls /data /anonymous
 
 down-removes-orphans-on-request:
   compose: *pair
@@ -286,3 +295,51 @@ scale-runs-hooks:
         pre_stop: [{command: [sh, -c, "echo stop >>/data/log"]}]
     volumes: {data: }
   steps: [compose up --wait, compose scale web=2, {do: compose scale web=1, differs: {pre-stop-always-runs: [volumes]}}]
+
+health-check-is-disabled-or-has-the-environment:
+  compose:
+    services:
+      disabled: {<<: *idle, healthcheck: {test: "false", interval: 1s, retries: 1, disable: true}}
+      none: {<<: *idle, healthcheck: {test: [NONE]}}
+      shell: {<<: *idle, user: nobody, environment: [V=1], healthcheck: {test: "test $$V-$$(id -un) = 1-nobody", interval: 1s}}
+  steps:
+    - compose up --wait
+
+health-check-may-fail-in-its-start-period:
+  compose:
+    services:
+      db:
+        <<: *box
+        restart: always
+        command: [sh, -c, "echo start >>/d/log; sleep 6; touch /ready; exec sleep 9999"]
+        healthcheck: {test: test -f /ready, interval: 1s, retries: 1, start_period: 60s}
+        volumes: ["data:/d"]
+    volumes: {data: }
+  steps:
+    - compose up --wait
+
+unhealthy-database-keeps-running:
+  compose:
+    services:
+      db: {<<: *idle, restart: unless-stopped, volumes: ["data:/d"], healthcheck: {test: "test ! -f /sick", interval: 1s, retries: 2}}
+    volumes: {data: }
+  steps:
+    - compose up --wait
+    - compose exec -T db sh -c 'touch /sick; sleep 8'
+
+restart-always-also-follows-a-success:
+  compose:
+    services:
+      app: {<<: *box, restart: always, volumes: ["data:/d"], command: [sh, -c, "echo run >>/d/log; test $$(wc -l </d/log) -lt 3 || exec sleep 9999"]}
+    volumes: {data: }
+  steps:
+    - compose up -d >&2; eventually compose exec -T app sh -c 'test $(wc -l </d/log) = 3'
+
+dependency-that-exits-leaves-its-dependents:
+  compose:
+    services:
+      db: {<<: *box, command: [sh, -c, "until test -f /end; do sleep 1; done; exit 3"]}
+      web: {<<: *idle, depends_on: [db]}
+  steps:
+    - compose up --wait
+    - {do: compose exec -T db touch /end, settle: true}

@@ -245,3 +245,32 @@ ping-tells-whether-a-service-still-runs:
     - compose up --wait
     - eventually compose exec -T client ping -c1 -w3 far >/dev/null
     - {do: "compose exec -T far touch /done && eventually compose exec -T client sh -c '! ping -c1 -w3 far' >/dev/null", settle: true}
+
+names-with-dots-underscores-and-capitals:
+  compose:
+    services:
+      client: *client
+      far: *far
+      My_DB: {<<: *peer, environment: [WHO=db]}
+      api.local: {<<: *peer, environment: [WHO=api]}
+  steps:
+    - *up
+    - eventually compose exec -T client wget -qO- http://My_DB && eventually compose exec -T client wget -qO- http://api.local
+    - compose exec -T client sh /who my_db $PROJECT-My_DB-1 $PROJECT-api.local-1
+
+hostname-follows-its-change:
+  compose:
+    services: {client: *client, far: {<<: *far, hostname: "${NAME:-old}"}}
+  steps:
+    - *up
+    - NAME=new compose up --wait >&2 && eventually compose exec -T client wget -qO- http://new
+    - compose exec -T client sh /who old
+
+one-off-is-found-by-its-name:
+  compose:
+    services: {client: *client, far: *far}
+  steps:
+    - *up
+    - compose run --rm -d --name $PROJECT-extra -e WHO=extra far >/dev/null
+    - eventually compose exec -T client wget -qO- http://$PROJECT-extra
+    - compose exec -T client sh /who far far far far

@@ -92,6 +92,16 @@ run-forwards-signals:
     - {do: . ./send.sh INT, settle: true}
     - {do: . ./send.sh TERM, settle: true}
 
+run-gets-a-signal-with-its-pipeline:
+  compose: {services: {app: {<<: *idle, stop_grace_period: 5s}}}
+  steps:
+    - do: |
+        set -m
+        { echo half; sleep 99; } | compose run --rm -T app sh -c "trap '' INT; cat; echo whole" >log &
+        eventually grep -q half log; kill -INT %1; wait; cat log
+      settle: true
+      differs: {run-input-is-not-cut: [stdout]}
+
 run-of-a-bad-command-with-init:
   compose: *app
   steps:
@@ -333,3 +343,38 @@ run-twice-in-a-pipe:
   steps:
     - compose up --wait
     - compose run --rm -T app echo rows | compose run --rm -T app tr a-z A-Z
+
+run-ends-when-its-reader-does:
+  compose: *app
+  steps:
+    - {do: "timeout 60 compose run --rm -T app seq 3000000 | head -n2; test ${PIPESTATUS[0]} != 124", settle: true}
+
+run-ends-before-its-input:
+  compose: *app
+  steps:
+    - "{ yes || :; } | compose run --rm -T app head -n2"
+
+run-fails-when-its-output-cannot-be-written:
+  compose: *app
+  steps:
+    - {do: "! compose run --rm -T app seq 100000 >/dev/full", settle: true}
+
+run-passes-arguments-that-look-like-flags:
+  compose: *app
+  steps:
+    - compose run --rm app printf '[%s]' -d --rm '' 'a b' -- '$HOME' --help
+
+run-reads-a-here-document-and-an-empty-file:
+  compose: *app
+  steps:
+    - |
+      compose run --rm -T app sh <<'END'
+      echo one; exit 4
+      END
+    - ": >empty; compose run --rm -T app wc -c <empty"
+
+runs-of-one-service-side-by-side:
+  compose: *app
+  steps:
+    - compose run --rm app true  # Compose's runs race to create the network
+    - for n in 1 2 3; do compose run --rm -T app echo $n >out$n & done; wait; cat out?

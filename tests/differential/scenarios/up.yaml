@@ -90,6 +90,16 @@ up-exit-code-from-fails-if-the-tests-cannot-start:
     - bash ci --exit-code-from tests tests
     - bash ci --exit-code-from typo typo
 
+up-fails-when-a-dependency-exits-before-it-is-healthy:
+  compose:
+    services:
+      db: {<<: *slow, command: [sh, -c, "sleep 3; exit ${CODE:-0}"]}
+      tests: {<<: *tests, depends_on: {db: *healthy}}
+  files: *ci
+  steps:
+    - bash ci --abort-on-container-exit
+    - CODE=5 bash ci --exit-code-from tests
+
 up-exit-code-from-ignores-the-health-of-the-tests:
   compose: {services: {web: *idle}}
   files:
@@ -409,6 +419,10 @@ watch-syncs-changed-files:
       eventually sh -c 'echo 3 > app/src/v; sleep 2; compose exec -T web grep 3 /src/v'; kill $!; wait; compose down >&2
 
 # --- deliberate differences ---
+
+up-of-an-unknown-service:
+  compose: {services: {web: *idle}}
+  steps: [{do: compose up --wait typo, differs: {usage-errors-are-2: [exit]}}]
 
 up-returns-at-other-moments:
   compose:
