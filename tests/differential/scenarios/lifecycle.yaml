@@ -267,9 +267,10 @@ deploy-section-restarts-other-services:
   compose:
     services:
       web: {<<: *idle, deploy: {replicas: 1}}
-      seed: {<<: *box, volumes: [/state], command: [sh, -c, "mkdir /state/ran || exec sleep 9999"]}
+      seed: {<<: *box, volumes: [/state], command: [sh, -c, "mkdir /state/ran || { echo again; exec sleep 9999; }"]}
   steps:
-    - {do: compose up -d, settle: true, differs: {deploy-implies-restart: [containers]}}
+    - do: compose up -d >&2; eventually sh -c 'compose logs seed | grep -q again'
+      differs: {deploy-implies-restart: [exit, stdout, containers]}
 
 # --- scale ---
 
