@@ -47,6 +47,7 @@ from .extensions import QueueTarget as QueueTarget
 from .extensions import RebalanceMode as RebalanceMode
 from .extensions import ServiceExtensions as ServiceExtensions
 from .extensions import SessionAffinity as SessionAffinity
+from .extensions import SetOptions as SetOptions
 from .extensions import TaintEffect as TaintEffect
 from .extensions import Toleration as Toleration
 from .extensions import UnhealthyAction as UnhealthyAction

@@ -24,6 +24,7 @@ __all__ = [
     "RebalanceMode",
     "ServiceExtensions",
     "SessionAffinity",
+    "SetOptions",
     "TaintEffect",
     "Toleration",
     "UnhealthyAction",
@@ -267,6 +268,21 @@ class JobRun:
 
 
 @dataclass(frozen=True, slots=True)
+class SetOptions:
+    """`x-dray.set`: whether a service's replicas are members of a set.
+
+    Attributes:
+        name: Services of a project with the same name form one set; empty: those with one program.
+        is_denied: They are not members, even if they look like it.
+        primary_command: Exits with 0 in the container of the primary, which is updated last.
+    """
+
+    name: str = ""
+    is_denied: bool = False
+    primary_command: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ServiceExtensions:
     """`x-dray:` of one service.
 
@@ -299,6 +315,7 @@ class ServiceExtensions:
         on_unhealthy: None: KEEP for a container with data, otherwise RESTART.
         has_swarm_defaults: The Docker API created it, so an absent `on_unhealthy` means
             RESTART_AT_ONCE. Not compared: `dray up` of the same file changes nothing.
+        member_set: None: the cluster recognizes sets by their programs and data.
     """
 
     singleton: bool = False
@@ -324,6 +341,7 @@ class ServiceExtensions:
     prefer_same_zone: bool = False
     on_unhealthy: UnhealthyAction | None = None
     has_swarm_defaults: bool = field(default=False, compare=False)
+    member_set: SetOptions | None = None
 
     @property
     def unhealthy_action(self) -> UnhealthyAction | None:

@@ -93,6 +93,8 @@ def _takes(word: KeySpec) -> str:
             return "a mapping"
         case XDrayValueKind.STRING_OR_MAPPING:
             return "a string or a mapping"
+        case XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:
+            return "true, false, a name or a mapping"
         case XDrayValueKind.STRING_OR_MAPPING_LIST:
             return "a list of names or mappings"
         case XDrayValueKind.COMMAND:

@@ -1595,6 +1595,7 @@ class ServiceExtensions(_message.Message):
     PREFER_SAME_ZONE_FIELD_NUMBER: _builtins.int
     ON_UNHEALTHY_FIELD_NUMBER: _builtins.int
     HAS_SWARM_DEFAULTS_FIELD_NUMBER: _builtins.int
+    MEMBER_SET_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1663,6 +1664,10 @@ class ServiceExtensions(_message.Message):
     def canary(self) -> Global___Canary:
         """How canary updates move the traffic; absent: task by task."""
 
+    @_builtins.property
+    def member_set(self) -> Global___SetOptions:
+        """Absent: the cluster recognizes sets by their programs and data."""
+
     def __init__(
         self,
         *,
@@ -1689,10 +1694,11 @@ class ServiceExtensions(_message.Message):
         prefer_same_zone: _builtins.bool = ...,
         on_unhealthy: Global___UnhealthyAction.ValueType | None = ...,
         has_swarm_defaults: _builtins.bool = ...,
+        member_set: Global___SetOptions | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "member_set", b"member_set", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
@@ -1712,6 +1718,40 @@ class ServiceExtensions(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__unavailable_max) -> _WhichOneofReturnType__unavailable_max | None: ...
 
 Global___ServiceExtensions: _TypeAlias = ServiceExtensions  # noqa: Y015
+
+@_typing.final
+class SetOptions(_message.Message):
+    """Whether a service's replicas are members of a set."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    IS_DENIED_FIELD_NUMBER: _builtins.int
+    PRIMARY_COMMAND_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Services of a project with the same name form one set; empty: those with one program. At most
+    63 characters.
+    """
+    is_denied: _builtins.bool
+    """They are not members, even if they look like it."""
+    @_builtins.property
+    def primary_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Exits with 0 in the container of the primary, which is updated last; empty: none."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        is_denied: _builtins.bool = ...,
+        primary_command: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_denied", b"is_denied", "name", b"name", "primary_command", b"primary_command"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetOptions: _TypeAlias = SetOptions  # noqa: Y015
 
 @_typing.final
 class Canary(_message.Message):

@@ -106,6 +106,7 @@ CHANGE_RULES_BY_PATH: Final[dict[str, ChangeRule]] = {
     "services.dray.unavailable_max": ChangeRule(
         TaskImpact.IN_PLACE, "also for a drain that has begun"
     ),
+    "services.dray.member_set": _APPLIES_TO_THIS_UPDATE,
     "services.dray.on_unhealthy": ChangeRule(
         TaskImpact.IN_PLACE, "also for containers that are unhealthy already"
     ),

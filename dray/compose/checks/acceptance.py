@@ -168,6 +168,7 @@ def find_contradictions(
     for service in project.services:
         yield from _check_single_instance_settings(service)
         yield from _check_autoscale(service)
+        yield from _check_set(service)
         for keys, message, hint in canary_problems(service):
             yield ValidationProblem(
                 ("services", service.name, X_DRAY_KEY, *keys), message, hint, is_invalid=True
@@ -461,6 +462,21 @@ def _check_affinities(service: ServiceSpec, names: dict[str, None]) -> Iterator[
                 suggest_alternative(affinity.key, names),
                 is_invalid=True,
             )
+
+
+def _check_set(service: ServiceSpec) -> Iterator[ValidationProblem]:
+    options, path = service.dray.member_set, ("services", service.name, X_DRAY_KEY, "set")
+    if options is None or options.is_denied or service.dray.run:
+        return
+    if not re.fullmatch(r"[A-Za-z0-9_.-]{0,63}", options.name):
+        hint = "use at most 63 letters, digits, dots, hyphens and underscores"
+        yield ValidationProblem(path, "is not a valid name", hint, is_invalid=True)
+    if service.mode.kind is not ServiceModeKind.REPLICATED or service.dray.schedule:
+        hint = "remove it; x-dray.unavailable_max limits the stops of a global service"
+        yield ValidationProblem(path, "needs a replicated service", hint, is_invalid=True)
+    elif service.dray.canary or service.dray.autoscale:
+        message = "cannot be combined with canary, blue_green or autoscale"
+        yield ValidationProblem(path, message, "remove one of them", is_invalid=True)
 
 
 def canary_problems(service: ServiceSpec) -> Iterator[tuple[tuple[str, ...], str, str]]:

@@ -1,4 +1,4 @@
-"""Recognizes services whose data directory only one server may use at a time.
+"""Recognizes a container's program, and data directories that only one server may use at a time.
 
 A writable volume alone does not tell: replicas of a web application share their uploads.
 """
@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import posixpath
 import re
+from collections.abc import Iterator
+from itertools import takewhile
 from typing import Final
 
 from dray.model import ContainerSpec, Mount, MountKind
 
+_IMAGE_SERVER: Final = "database server"
 _DATA_DIRECTORIES: Final = frozenset(
     {
         "/bitnami/mariadb",
@@ -53,6 +56,7 @@ _SERVER_PROGRAMS: Final = frozenset(
 )
 _NO_SERVER_OPTIONS: Final = frozenset({"--help", "--sentinel", "--version", "-V"})
 _COMMAND_SEPARATOR: Final = re.compile(r"[;&|\n]")
+_SUBCOMMAND: Final = re.compile(r"[a-z][a-z_-]*|\S+\.(?:jar|js|php|py|rb)")
 # The words that may come before a command's program: shells, wrappers and variables.
 _LAUNCHER: Final = re.compile(
     r"(?:(?:\S*/)?(?:(?:ba|a|da)?sh(?: -\w+)*|exec|env|tini|dumb-init|--|\S*entrypoint\S*"
@@ -64,14 +68,14 @@ def has_database_files(container: ContainerSpec) -> bool:
     """Return whether a container is known to write a database's files, by its image or a mount."""
     mounts = _find_data_directory_mounts(container)
     if not mounts:
-        return _get_image_name(container) in _DATABASE_IMAGES
+        return get_image_name(container) in _DATABASE_IMAGES
     return any(m.kind is not MountKind.TMPFS and not m.read_only for m in mounts)
 
 
 def find_database_mounts(container: ContainerSpec) -> list[Mount]:
     """Return the named volumes and bind mounts that a known database writes its files to."""
     mounts = _find_data_directory_mounts(container)
-    if not mounts and _get_image_name(container) in _DATABASE_IMAGES:
+    if not mounts and get_image_name(container) in _DATABASE_IMAGES:
         moved = next((v.value for v in container.environment if v.name == "PGDATA"), None)
         mounts = [m for m in container.mounts if f"{moved}/".startswith(f"{m.target.rstrip('/')}/")]
     kinds = (MountKind.VOLUME, MountKind.BIND)
@@ -87,18 +91,47 @@ def identify_server(container: ContainerSpec) -> str:
     if not find_database_mounts(container):
         return ""
     words = (*(container.entrypoint or ()), *(container.command or ()))
-    for command in _COMMAND_SEPARATOR.split(" ".join(words)):
-        text = " ".join(command.split())
-        launcher = _LAUNCHER.match(f"{text} ")
-        program, *options = text[launcher.end() if launcher else 0 :].split(" ")
-        if posixpath.basename(program) in _SERVER_PROGRAMS:
+    for program, options in _split_commands(container):
+        if program in _SERVER_PROGRAMS:
             return "database" if _NO_SERVER_OPTIONS.isdisjoint(options) else ""
     # The images' entry points pass options on to their server.
     is_default = not words or (words[0].startswith("-") and _NO_SERVER_OPTIONS.isdisjoint(words))
     if not is_default:
         return ""
-    name = _get_image_name(container)
+    name = get_image_name(container)
     return "database" if name in _SERVER_IMAGES else f"image {name}"
+
+
+def identify_program(container: ContainerSpec) -> str:
+    """Return a value that is equal for containers of one image that differ only in options.
+
+    A script counts as the known server that it starts, or else as its last command.
+    """
+    commands, image = list(_split_commands(container)), get_image_name(container)
+    servers = [command for command in commands if command[0] in _SERVER_PROGRAMS]
+    program, options = (servers or commands or [("", [])])[-1]
+    if "--sentinel" in (program, *options):
+        return "redis-sentinel"
+    if servers or not program or program.startswith("-"):
+        return _IMAGE_SERVER if image in _SERVER_IMAGES else program if servers else ""
+    subcommands = takewhile(_SUBCOMMAND.fullmatch, options)
+    return " ".join(subcommands if program == image else (program, *subcommands))
+
+
+def is_known_server(container: ContainerSpec) -> bool:
+    """Return whether a container runs a well-known database or broker."""
+    return identify_program(container) in {_IMAGE_SERVER, *_SERVER_PROGRAMS}
+
+
+def _split_commands(container: ContainerSpec) -> Iterator[tuple[str, list[str]]]:
+    """Yield the program and the arguments of each command, without shells and wrappers."""
+    script = " ".join((*(container.entrypoint or ()), *(container.command or ())))
+    for command in _COMMAND_SEPARATOR.split(script.replace("\\\n", " ")):
+        text = " ".join(command.split())
+        launcher = _LAUNCHER.match(f"{text} ")
+        program, *options = text[launcher.end() if launcher else 0 :].split(" ")
+        if program:
+            yield program if program.startswith("-") else posixpath.basename(program), options
 
 
 def locate_database(container: ContainerSpec, mount: Mount) -> str:
@@ -110,11 +143,12 @@ def locate_database(container: ContainerSpec, mount: Mount) -> str:
     return posixpath.normpath(posixpath.join(subpath, inner))
 
 
-def _get_image_name(container: ContainerSpec) -> str:
+def get_image_name(container: ContainerSpec) -> str:
+    """Return the last part of an image's repository, such as "postgres"."""
     return container.image.reference.partition("@")[0].rpartition("/")[2].partition(":")[0]
 
 
 def _find_data_directory_mounts(container: ContainerSpec) -> list[Mount]:
-    is_cache = _get_image_name(container) in _CACHE_IMAGES
+    is_cache = get_image_name(container) in _CACHE_IMAGES
     directories = _DATA_DIRECTORIES | {"/data"} if is_cache else _DATA_DIRECTORIES
     return [m for m in container.mounts if posixpath.normpath(m.target) in directories]

@@ -198,10 +198,11 @@ class _SchemaBuilder:
                 return {"anyOf": forms}
             case XDrayValueKind.MAPPING:
                 return self.x_dray_mapping_schema(key_spec.nested_keys, path)
-            case XDrayValueKind.STRING_OR_MAPPING:
+            case XDrayValueKind.STRING_OR_MAPPING | XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:
+                takes_boolean = key_spec.kind is XDrayValueKind.BOOLEAN_STRING_OR_MAPPING
                 return {
                     "anyOf": [
-                        {"type": "string"},
+                        {"type": ["boolean", "string"] if takes_boolean else "string"},
                         self.x_dray_mapping_schema(key_spec.nested_keys, path),
                     ]
                 }

@@ -42,6 +42,7 @@ class XDrayValueKind(enum.Enum):
     VARIABLES = 14
     """Environment variables: a mapping, or a list of NAME=VALUE."""
     CHOICE_OR_DURATION = 15
+    BOOLEAN_STRING_OR_MAPPING = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -428,6 +429,15 @@ RESOURCE_KEYS_BY_SECTION: Final[dict[str, tuple[KeySpec, ...]]] = {
 }
 RESOURCE_SECTIONS: Final = tuple(RESOURCE_KEYS_BY_SECTION)
 
+_SET_KEYS: Final = (
+    KeySpec("name", XDrayValueKind.STRING, "Services with the same name form one set."),
+    KeySpec(
+        "primary",
+        XDrayValueKind.COMMAND,
+        "A command that exits with 0 in the primary's container; that member is updated last. A "
+        "string runs in `/bin/sh`.",
+    ),
+)
 SERVICE_KEYS: Final = (
     KeySpec(
         "schedule",
@@ -492,10 +502,18 @@ SERVICE_KEYS: Final = (
         "Connections go to replicas in the caller's zone while one is ready.",
     ),
     KeySpec(
+        "set",
+        XDrayValueKind.BOOLEAN_STRING_OR_MAPPING,
+        "Whether its replicas are members of a set, or the set's name. Members are spread, and "
+        "stop one at a time. By default, sets are recognized.",
+        nested_keys=_SET_KEYS,
+    ),
+    KeySpec(
         "unavailable_max",
         XDrayValueKind.INTEGER,
         "Disruption budget: replicas that may be down during an update, a drain or a volume move; "
-        "all by default. 0 forbids drains and rebalancing, and counts as 1 otherwise.",
+        "all by default, or one member of a set. 0 forbids drains and rebalancing, and counts as 1 "
+        "otherwise.",
         minimum=0,
         maximum=1_000_000,
     ),

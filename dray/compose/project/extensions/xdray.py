@@ -37,6 +37,7 @@ from dray.model import (
     ResourceReservations,
     ServiceExtensions,
     SessionAffinity,
+    SetOptions,
     StringMap,
     TaintEffect,
     Toleration,
@@ -130,6 +131,7 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
         canary=convert_canary(cursor),
         failover_delay_s=cursor.child("failover_delay").as_optional_duration_s(),
         volume_loss_max_s=0.0 if loss_choice else loss.as_duration_s(),
+        member_set=_convert_set(cursor.child("set")),
     )
     _check_consistency(service, cursor, extensions)
     return extensions
@@ -243,10 +245,11 @@ def _check_value(cursor: ConfigCursor, key_spec: KeySpec) -> None:
             _check_command(cursor, key_spec)
         case XDrayValueKind.MAPPING:
             validate_keys(cursor, key_spec.nested_keys)
-        case XDrayValueKind.STRING_OR_MAPPING:
+        case XDrayValueKind.STRING_OR_MAPPING | XDrayValueKind.BOOLEAN_STRING_OR_MAPPING:
+            takes_boolean = key_spec.kind is XDrayValueKind.BOOLEAN_STRING_OR_MAPPING
             if isinstance(value, Mapping):
                 validate_keys(cursor, key_spec.nested_keys)
-            elif not isinstance(value, str):
+            elif not isinstance(value, str | bool if takes_boolean else str):
                 cursor.report_load_error(f"must be a string or a mapping, not {value!r}")
         case XDrayValueKind.STRING_OR_MAPPING_LIST:
             _check_rule_list(cursor, key_spec)
@@ -358,6 +361,20 @@ def _check_rule_list(cursor: ConfigCursor, key_spec: KeySpec) -> None:
 
 
 # ---- conversion ----------------------------------------------------------------------------------
+
+
+def _convert_set(cursor: ConfigCursor) -> SetOptions | None:
+    if not cursor.is_set or cursor.value == "":
+        return None
+    if isinstance(cursor.value, Mapping):
+        primary = cursor.child("primary")
+        is_script = isinstance(primary.value, str)
+        command = ("/bin/sh", "-c", primary.as_str()) if is_script else primary.as_strings()
+        return SetOptions(cursor.child("name").as_str(), primary_command=command)
+    word = str(cursor.value).lower()
+    if word in ("false", "no", "off"):
+        return SetOptions(is_denied=True)
+    return SetOptions("" if word in ("true", "yes", "on") else cursor.as_str())
 
 
 def _convert_affinities(cursor: ConfigCursor, *, is_anti: bool) -> list[Affinity]:

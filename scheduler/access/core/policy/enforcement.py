@@ -137,7 +137,9 @@ class TenantPolicy:
     def _find_service_needs(self, spec: ServiceSpec) -> Iterator[Need]:
         """Yield the needs of a service, what it mounts, and those whose namespaces it joins."""
         pending, seen = [spec], {spec.name}
-        if spec.dray.autoscale and spec.dray.autoscale.queue:  # it runs in a task of any revision
+        autoscale, member_set = spec.dray.autoscale, spec.dray.member_set
+        # These commands run in a task of any revision.
+        if (autoscale and autoscale.queue) or (member_set and member_set.primary_command):
             pending += self._list_live_specs(ServiceKey(self._project, spec.name))
         while pending:
             current = pending.pop()

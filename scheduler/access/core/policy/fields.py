@@ -280,7 +280,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.ServiceExtensions: _classify(
         "singleton policy tolerations volume_loss session_affinity schedule schedule_timezone "
         "unavailable_max autoscale rebalance ingress overlap missed run canary failover_delay_s "
-        "volume_loss_max_s prefer_same_zone on_unhealthy has_swarm_defaults",
+        "volume_loss_max_s prefer_same_zone on_unhealthy has_swarm_defaults member_set",
         priority=_require_if("x-dray.priority", "priority", lambda priority: priority > 0),
         preempt=_require("x-dray.preempt", "preempt"),
         affinities=_judge_with("x-dray.affinity", values.judge_affinities),
@@ -298,6 +298,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
         url=_require_each("x-dray.autoscale.prometheus", "prometheus"),
     ),
     model.QueueTarget: _classify("command target"),  # runs in the service's own container
+    model.SetOptions: _classify("name is_denied primary_command"),  # likewise
     model.Canary: _classify("steps pause_s error_percent"),
     model.JobRun: _classify("job number due_unix_s stopped is_attached is_standalone"),
     model.IngressRoute: _classify(

@@ -145,7 +145,7 @@ def list_tasks(
     services = {service for service, _ in mounts}
     projects = {key.project, *(service.project for service in services)}
     if node_id is None:
-        by_project = _group_tasks(_Identity(snapshot, (snapshot.assignments,)))
+        by_project = _group_tasks(IndexKey(snapshot, (snapshot.assignments,)))
         tasks = [item for project in sorted(projects) for item in by_project.get(project, ())]
     else:
         assignment = snapshot.assignments.get(node_id)
@@ -243,7 +243,7 @@ class _MountIndex:
         return _MountsByName(self._snapshot, self._snapshot.revisions.values())
 
 
-class _Identity:
+class IndexKey:
     """A cache key of the mappings that an index depends on; snapshots share unchanged ones."""
 
     def __init__(self, snapshot: Snapshot, parts: tuple[object, ...]) -> None:
@@ -254,21 +254,21 @@ class _Identity:
         return hash(self._ids)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Identity) and other._ids == self._ids
+        return isinstance(other, IndexKey) and other._ids == self._ids
 
 
 def _get_mount_index(snapshot: Snapshot) -> _MountIndex:
     parts = (snapshot.services, snapshot.revisions, snapshot.projects)
-    return _index_mounts(_Identity(snapshot, parts))
+    return _index_mounts(IndexKey(snapshot, parts))
 
 
 @lru_cache(maxsize=_MOUNT_INDEXES_MAX)
-def _index_mounts(identity: _Identity) -> _MountIndex:
+def _index_mounts(identity: IndexKey) -> _MountIndex:
     return _MountIndex(identity.snapshot)
 
 
 @lru_cache(maxsize=1)
-def _group_tasks(identity: _Identity) -> dict[str, list[tuple[NodeId, TaskAssignment]]]:
+def _group_tasks(identity: IndexKey) -> dict[str, list[tuple[NodeId, TaskAssignment]]]:
     by_project = defaultdict(list)
     for node_id, assignment in identity.snapshot.assignments.items():
         for task in assignment.tasks:
@@ -277,7 +277,7 @@ def _group_tasks(identity: _Identity) -> dict[str, list[tuple[NodeId, TaskAssign
 
 
 @lru_cache(maxsize=1)
-def _list_per_replica_paths(identity: _Identity) -> frozenset[VolumeKey]:
+def _list_per_replica_paths(identity: IndexKey) -> frozenset[VolumeKey]:
     return frozenset(
         VolumeKey(key.project, path)
         for key in identity.snapshot.volume_pins
@@ -292,4 +292,4 @@ def _find_directory_slot(snapshot: Snapshot, key: VolumeKey) -> int:
     if suffix := _SLOT_SUFFIX.search(key.volume):
         return int(suffix[1])
     # The first replica's directory has no suffix.
-    return int(key in _list_per_replica_paths(_Identity(snapshot, (snapshot.volume_pins,))))
+    return int(key in _list_per_replica_paths(IndexKey(snapshot, (snapshot.volume_pins,))))
