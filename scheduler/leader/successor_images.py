@@ -29,6 +29,7 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.commands.contents import ProjectContentStore
+from dray.scheduler.leader.member_roles import query_role
 from dray.scheduler.nodes.core.image_sources import list_image_sources
 from dray.scheduler.nodes.images import ImageCopier, ImagePuller
 from dray.scheduler.planning.reconcile.actions import ImageNeed
@@ -41,6 +42,8 @@ from dray.views import ImageIdentity, ImageLayers, ImageLookup
 
 CHECK_TTL_S: Final = 15.0  # an image may be pruned, and a registry may come back
 RESPONSE_RETRY_S: Final = 1.0
+ROLE_TTL_S: Final = 3.0
+ROLE_RETRY_S: Final = 60.0  # a command that hangs stays in its container
 CONCURRENT_PULLS_MAX: Final = 4  # of one project, so that a slow registry delays no other
 _FULL_DISK_KEYS: Final = frozenset({"image", DISK_FULL_KEY})  # other limits have the same code
 
@@ -105,16 +108,15 @@ class SuccessorImages:
         return sum(need.service.project == project for need in self._pulling) < CONCURRENT_PULLS_MAX
 
     async def _keep_check(self, need: ImageNeed) -> None:
-        """Publish a result for its lifetime; a failure stays while it is retried."""
+        """Publish a result for its lifetime; a failure or a role stays while it is renewed."""
         while True:
             check = await self._check(need)
             self._pulling.discard(need)
             self._needs_changed.set()
             self.checks = {**self.checks, need: check}
             self._checks_changed.set()
-            is_urgent = check.failure and need.after_unix_s
-            await self._environment.clock.sleep(RESPONSE_RETRY_S if is_urgent else CHECK_TTL_S)
-            if not check.failure or need not in self._needs:
+            await self._environment.clock.sleep(_choose_ttl_s(need, check))
+            if not (check.failure or need.role_of) or need not in self._needs:
                 return
             self._pulling.add(need)
 
@@ -130,6 +132,8 @@ class SuccessorImages:
         record = self._environment.mirror.snapshot.service_revision(need.service, need.revision)
         if record is None:
             return ImageCheck("" if need.after_unix_s else "is not asked for a removed revision")
+        if need.role_of:
+            return await query_role(self._environment.relays, record, need)
         if not need.after_unix_s:
             relays, snapshot = self._environment.relays, self._environment.mirror.snapshot
             if conflict := await find_port_conflict(relays, snapshot, record, need.node_id):
@@ -222,6 +226,12 @@ class SuccessorImages:
         if not is_complete:
             raise Unavailable("a node that may have it does not respond")
         return None
+
+
+def _choose_ttl_s(need: ImageNeed, check: ImageCheck) -> float:
+    if need.role_of:
+        return ROLE_RETRY_S if check.failure else ROLE_TTL_S
+    return RESPONSE_RETRY_S if check.failure and need.after_unix_s else CHECK_TTL_S
 
 
 async def find_port_conflict(

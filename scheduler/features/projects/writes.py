@@ -26,6 +26,7 @@ from dray.scheduler.commands.core.rules.checks import check_project, list_ipv6_w
 from dray.scheduler.commands.core.rules.contents import plan_contents, with_relabeled_entries
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
+from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.volumes.core.backups.status import list_missing_target_warnings
 from dray.scheduler.features.volumes.core.releases import (
     get_undo_snapshot_id,
@@ -99,6 +100,7 @@ class ProjectWriteHandlers(Handlers):
                 *list_empty_volume_warnings(before, snapshot, spec.name, set(request.orphans)),
                 *list_missing_target_warnings(snapshot, spec),
                 *list_ipv6_warnings(snapshot.cluster, spec),
+                *list_set_notes(before, result.state, spec.name, self._environment.ids),
             )
             return result.with_warnings(notes)
         raise RevisionConflict(

@@ -24,6 +24,7 @@ from dray.scheduler.planning.placement.conditions import (
 from dray.scheduler.planning.placement.fill import place_group
 from dray.scheduler.planning.placement.order import placement_order
 from dray.scheduler.planning.placement.placement_state import INFEASIBLE_RANK, PlacementState
+from dray.scheduler.planning.placement.set_spread import place_apart
 
 NODES_TRIED_MAX: Final = 32
 """Nodes tried per task count, when resource sums cannot show whether all tasks fit."""
@@ -94,7 +95,7 @@ def best_node_among(
         return None
     mark = len(placement_state.allocations)
     with placement_state.restrict_to_nodes(placement_state.request_for(group), allowed):
-        rows = place_group(placement_state, replace(group, slots=group.slots[:1])).node_rows
+        rows = place_apart(placement_state, replace(group, slots=group.slots[:1])).node_rows
     placement_state.undo_allocations_since(mark)
     return placement_state.view.nodes[rows[0]].node_id if rows else None
 

@@ -20,6 +20,7 @@ Guarantees, whatever the input:
 - The service's own settings (spreading, preferred affinities, the policy BINPACK) outweigh the
   per-node share. Then no node and no zone gets more than half of the replicas while they fit
   elsewhere.
+- Sets: members are kept apart before all other preferences (`set_spread.py`).
 - Gangs: all slots of a gang's groups are placed, or none.
 - Co-location groups: their tasks go to one node, if possible one that fits all (`colocation.py`).
 
@@ -44,7 +45,7 @@ from dray.scheduler.planning.placement.columns.cluster import PlacementView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
 from dray.scheduler.planning.placement.conditions import placement_condition_masks
 from dray.scheduler.planning.placement.explain import explain_unplaced_slots
-from dray.scheduler.planning.placement.fill import GroupPlacement, place_group
+from dray.scheduler.planning.placement.fill import GroupPlacement
 from dray.scheduler.planning.placement.order import placement_order
 from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.placement.preempt import plan_evictions
@@ -55,6 +56,7 @@ from dray.scheduler.planning.placement.result import (
     RefusalReason,
     UnplacedSlots,
 )
+from dray.scheduler.planning.placement.set_spread import place_apart
 
 _NOTHING_PLACED: Final = GroupPlacement([], [])
 
@@ -162,12 +164,12 @@ class Placer:
     def _place_on_allowed_nodes(self, group: TaskGroup) -> GroupPlacement:
         """Place as many tasks of a group as fit on its allowed nodes."""
         if group.allowed_nodes is None:
-            return place_group(self._placement_state, group)
+            return place_apart(self._placement_state, group)
         with self._placement_state.restrict_to_nodes(
             self._placement_state.request_for(group),
             self._placement_state.node_mask(group.allowed_nodes),
         ):
-            return place_group(self._placement_state, group)
+            return place_apart(self._placement_state, group)
 
     def _pin_to_colocation_node(self, group: TaskGroup) -> TaskGroup | None:
         """Return the group pinned to its co-location group's node; None if it fits on none.

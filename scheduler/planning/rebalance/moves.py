@@ -30,6 +30,7 @@ from dray.scheduler.planning.placement import (
 )
 from dray.scheduler.planning.placement.conditions import parse_service_reference
 from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_peer_nodes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.task_limits import is_disrupted
@@ -90,13 +91,39 @@ def plan_allowed_moves(
         if not is_automatic or snapshot.services[key].spec.dray.rebalance is RebalanceMode.ON
     }
     unmovable = unmovable_services(snapshot, observed, is_wanted, with_data)
-    plan = plan_moves(
-        mark_movable_data(view, with_data),
-        moves_max,
-        _MOVE_GOAL_BY_REBALANCE_GOAL[goal],
-        unmovable.union(run.left_alone if run else ()),
-    )
-    return AllowedMoves(plan, with_data)
+    unmovable = unmovable.union(run.left_alone if run else ())
+    view, move_goal = mark_movable_data(view, with_data), _MOVE_GOAL_BY_REBALANCE_GOAL[goal]
+    while True:  # each further pass has fewer services to move
+        plan = plan_moves(view, moves_max, move_goal, unmovable)
+        if not (members := _find_unsafe_member_moves(snapshot, plan, run) - unmovable):
+            return AllowedMoves(plan, with_data)
+        unmovable |= members
+
+
+def _find_unsafe_member_moves(
+    snapshot: Snapshot, plan: MovePlan, run: MovesRun | None
+) -> set[ServiceKey]:
+    """Return the members that would get closer to their peers, or move while one of those does."""
+    busy = {find_set(snapshot, move.slot.service_key) for move in (run.moves if run else ())}
+    unsafe = set()
+    for move in plan.moves:
+        if (member_set := find_set(snapshot, move.service)) is None:
+            continue
+        peers = [
+            snapshot.nodes[n]
+            for n in list_peer_nodes(snapshot, move.service)
+            if n in snapshot.nodes
+        ]
+        zones = [peer.zone for peer in peers]
+        source, target = snapshot.nodes[move.from_node], snapshot.nodes[move.to_node]
+        is_closer = peers.count(target) > peers.count(source) or zones.count(
+            target.zone
+        ) > zones.count(source.zone)
+        if is_closer or member_set in busy:
+            unsafe.add(move.service)
+        else:
+            busy.add(member_set)
+    return unsafe
 
 
 def unmovable_services(
@@ -127,7 +154,7 @@ def unmovable_services(
             is_updated
             or not has_budget
             or not is_wanted(spec.dray.rebalance)
-            or (key not in with_data and stop_first_reason(spec))
+            or (key not in with_data and (stop_first_reason(spec) or find_set(snapshot, key)))
         ):
             unmovable.add(key)
         if neighbours := _colocated_services(key, spec):

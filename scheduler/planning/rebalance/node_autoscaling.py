@@ -19,6 +19,7 @@ from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceRevision, Sl
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import is_node_schedulable
+from dray.scheduler.planning.round.stop_gate import is_budget_wait
 from dray.scheduler.store.core.snapshot import Snapshot
 
 SCALE_UP_AFTER_S: Final = 30.0  # how long a service has had pending tasks
@@ -66,6 +67,7 @@ class NodeRecommender:
             pending: Why slots have no node.
             now_s: Monotonic time.
         """
+        pending = {slot: reason for slot, reason in pending.items() if not is_budget_wait(reason)}
         waiting = Counter(slot.service_key for slot in pending)
         if now_s - self._recommended_at_s >= COOLDOWN_S:
             self._record_pending_despite_scale_up(snapshot, waiting)

@@ -284,10 +284,12 @@ class ImageNeed(NamedTuple):
     """The image of a revision, on the node that is about to get one of its tasks.
 
     With `after_unix_s` the node has such a task, and only its response after that time matters: it
-    shows that the daemon and the engine would have reported an earlier exit.
+    shows that the daemon and the engine would have reported an earlier exit. With `role_of`, the
+    node runs the revision's `x-dray.set.primary` in the task with that id instead.
     """
 
     service: ServiceKey
     revision: ServiceRevision
     node_id: NodeId
     after_unix_s: float = 0.0
+    role_of: str = ""

@@ -22,6 +22,7 @@ from dray.model import (
     ServiceKey,
     ServiceRecord,
 )
+from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.views import RolloutState
@@ -110,7 +111,8 @@ def _first_unmet_dependency(
             reason = ""
             # A sidecar loses its shared namespace when the owner is replaced, so it must follow at
             # once.
-            if deployed is not None and key.service not in record.spec.task.lenders:
+            is_ordered = key.service not in record.spec.task.lenders
+            if deployed is not None and is_ordered and not _is_ordered_by_set(context, record, key):
                 reason = _describe_pending_update(context, other, dependency, deployed)
             if not reason and not via:
                 reason = _describe_unmet_condition(context, key, dependency)
@@ -119,6 +121,17 @@ def _first_unmet_dependency(
         if reason and (dependency.required or not _is_waiting_in_vain(context, key, other)):
             return f"{WAIT_PREFIX}{reason}" + (f" ({via} depends on it)" if via else "")
     return ""
+
+
+def _is_ordered_by_set(context: PlanningContext, record: ServiceRecord, other: ServiceKey) -> bool:
+    """Return whether a dependency is in the same set, and may itself wait for this update."""
+    key, snapshot = ServiceKey(record.project, record.spec.name), context.snapshot
+    member_set = find_set(snapshot, key)
+    if member_set is None or member_set != find_set(snapshot, other):
+        return False
+    options, tasks = snapshot.services[other].spec.dray.member_set, _live_tasks(context, key)
+    is_up = bool(tasks) and all(map(context.is_task_serving, tasks))
+    return not is_up or bool(options and options.primary_command)
 
 
 def _transitive_dependencies(

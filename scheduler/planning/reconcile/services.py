@@ -31,6 +31,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StoreVerdict,
     VerdictChange,
 )
+from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
     VolumePinning,
     compute_volume_pinning,
@@ -326,6 +327,8 @@ def _plan_long_running_service(
         context.request_wakeup_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
     base = _with_update_order(record, base, step, plan, is_rollback=is_back)
+    if find_set(context.snapshot, key):  # a member has one identity, so never two tasks
+        base = replace(base, update_order=UpdateOrder.STOP_FIRST, has_shared_data=True)
     if step.canary_slots is not None:
         _plan_canary_slots(context, record, base, wanted, plan, step)
         return

@@ -69,8 +69,8 @@ class DesiredSlot:
         may_create_task: A new task may be created now.
         may_leave_node: It may leave a drained node now; otherwise it waits for its turn. Of shared
             data also an isolated one: its old task ends before there is another.
-        has_shared_data: Its data is on a network file system, or it is a job: a move also obeys
-            `update_order`.
+        has_shared_data: Its data is on a network file system, or it is a job or a member of a set:
+            a move also obeys `update_order`.
         replacement_reason: The reason given for replacing a task of another revision.
     """
 

@@ -24,6 +24,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StoreVerdict,
 )
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
+from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
     is_node_down_or_removed,
     local_volume_pins,
@@ -39,7 +40,7 @@ from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
-_POSTPONABLE_KINDS = frozenset({"move", "conversion"})  # of operations; the others restore data
+_POSTPONABLE_KINDS = frozenset({"move", "transfer", "conversion"})  # the others restore data
 
 
 class StaleCopyGuard:
@@ -132,7 +133,7 @@ class StaleCopyGuard:
         return any(pin.is_held for pin in pins)
 
     def _moves_alone(self, item: AssignedTask) -> bool:
-        """Return whether a task stops for a move or conversion that leaves its replicas running."""
+        """Return whether a task stops for a move or conversion that leaves its peers running."""
         slot, revision = item.task.slot, item.task.service_revision
         operations = [
             pin.running_operation
@@ -140,11 +141,17 @@ class StaleCopyGuard:
             if pin.is_held
         ]
         ids = {op.operation_id for op in operations if op and op.kind in _POSTPONABLE_KINDS}
-        others = [n for n in self._context.assigned_tasks[slot.service_key] if n != slot.slot]
+        snapshot, key = self._context.snapshot, slot.service_key
+        others = [(key, revision, n) for n in self._context.assigned_tasks[key] if n != slot.slot]
+        if member_set := find_set(snapshot, key):
+            peers = (member for member in member_set.members if member.service_key != key)
+            others += [
+                (m.service_key, snapshot.services[m.service_key].revision, m.slot) for m in peers
+            ]
         return bool(ids and others) and not any(
             pin.running_operation and pin.running_operation.operation_id in ids
-            for number in others
-            for pin in self._volume_pins_of_slot(slot.service_key, revision, number)
+            for other in others
+            for pin in self._volume_pins_of_slot(*other)
         )
 
     def _restrict_to_data_nodes(self, action: Action) -> Action | None:

@@ -27,8 +27,10 @@ from dray.model import (
     has_data,
 )
 from dray.scheduler.planning.reconcile.actions import ImageNeed, StatusNote
+from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.members import check_role
 from dray.scheduler.planning.reconcile.slots import must_leave_node
 from dray.scheduler.planning.rollout import (
     ACTIVE_ROLLOUT_STATES,
@@ -69,6 +71,7 @@ def rollout_status_by_slot(
         return {}
     is_long = stored is not None and stored.canary is not None and stored.canary.step > 0
     record = context.snapshot.service_revision(key, target)
+    is_member = find_set(context.snapshot, key) is not None
     status_of = partial(
         _rollout_status_of_slot,
         context,
@@ -76,13 +79,26 @@ def rollout_status_by_slot(
         may_pause=is_long or (record is not None and record.spec_entry.sleeps),
         runs_once=record is not None
         and record.spec.task.restart.condition is RestartCondition.NONE,
-        has_budget=context.snapshot.services[key].spec.dray.unavailable_max is not None,
+        has_budget=is_member
+        or context.snapshot.services[key].spec.dray.unavailable_max is not None,
     )
     views = {number: status_of(held.get(number, [])) for number in wanted}
+    is_paused = stored is not None and stored.state is RolloutState.PAUSED
+    if is_member and not (is_paused and stored and stored.to_revision == target):
+        views = {n: _with_role(context, view, held.get(n, [])) for n, view in views.items()}
     for need, check in (context.observed.image_checks or {}).items():
         if check.is_final and (need.service, need.revision) == (key, target):
             return _fail_waiting_slots(views, f"{context.node_name(need.node_id)} {check.failure}")
     return views
+
+
+def _with_role(
+    context: PlanningContext, view: SlotRolloutStatus, items: list[AssignedTask]
+) -> SlotRolloutStatus:
+    if view.old_revision is None or view.has_new_task:
+        return view
+    role = check_role(context, items[0])
+    return replace(view, is_member=True, is_primary=role.is_primary if role else None)
 
 
 def confirm_reports(

@@ -10,6 +10,7 @@ assignments each time, so a partly committed step is ordinary input to the next 
 - A task without a health check serves as soon as it starts, which proves nothing. So the first
   batch must outlive `monitor_s` before another one begins, and still serve then.
 - Slots that are broken and use up the disruption budget go first: the others wait for them.
+  Broken members of a set begin together, since none may be healthy alone. A primary goes last.
 - A new task that fails within `monitor_s` after its batch settled counts as a failure. When more
   than `failure_ratio_max` of all slots have failed: PAUSE stops the rollout, CONTINUE ignores it,
   ROLLBACK restores the old revision by the rules of `rollback`. A file that names no action gets
@@ -61,6 +62,8 @@ class SlotRolloutStatus:
         needs_repair: Its old task is broken, and counts against a disruption budget.
         lacks_health_check: Its new task runs without a health check.
         has_data: Its new task may have written to a volume or a directory of its host.
+        is_member: It belongs to a set, which the stop gate paces.
+        is_primary: Its old task is the primary of that set; None: not known yet.
     """
 
     old_revision: ServiceRevision | None = None
@@ -72,6 +75,8 @@ class SlotRolloutStatus:
     needs_repair: bool = False
     lacks_health_check: bool = False
     has_data: bool = False
+    is_member: bool = False
+    is_primary: bool | None = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -326,11 +331,12 @@ def _advance_batches(
         due = settled + (policy.delay_s if batches else 0.0)
         if batches and _awaits_proof(verdict, slots):
             due = max(due, proven_at or now_unix_s + policy.monitor_s)
-        if is_held or (is_in_doubt and not is_repair):
+        if is_held or slots[remaining[0]].is_primary is None or (is_in_doubt and not is_repair):
             pass  # the next step comes when the wait is over
         elif now_unix_s >= due:
             busy = _count_slots_being_replaced(verdict, batches, slots, is_repair=is_repair)
             size = (policy.parallelism or len(remaining)) - busy
+            size = max(size, sum(slots[n].needs_repair and slots[n].is_member for n in remaining))
             if size > 0:
                 batches.append(RolloutBatch(tuple(remaining[:size])))
         else:
@@ -420,7 +426,9 @@ def _slots_for_next_batches(
         for number, view in slots.items()
         if view.old_revision is not None and not view.has_new_task and number not in begun
     )
-    return sorted(remaining, key=lambda number: (not slots[number].needs_repair, number))
+    return sorted(
+        remaining, key=lambda n: (not slots[n].needs_repair, bool(slots[n].is_primary), n)
+    )
 
 
 def _count_slots_being_replaced(

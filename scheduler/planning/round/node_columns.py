@@ -39,6 +39,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import (
     is_node_schedulable,
     not_ready_reason,
 )
+from dray.scheduler.planning.round.set_peers import add_set_peers
 from dray.scheduler.store.core.snapshot import Snapshot
 
 _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)  # of a node that has not connected in this term
@@ -207,7 +208,7 @@ def build_task_groups(
             is_needed = members[0].reason is not ActionReason.REBALANCED
             group = _with_project_settings(group, project.spec.gang and is_needed, snapshot)
         groups.append(group)
-    return groups
+    return add_set_peers(snapshot, groups)
 
 
 def _with_project_settings(group: TaskGroup, is_gang: bool, snapshot: Snapshot) -> TaskGroup:

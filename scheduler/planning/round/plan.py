@@ -28,6 +28,7 @@ from dray.scheduler.planning.reconcile import (
     service_display_name,
 )
 from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.round.anonymous_volumes import (
     anonymous_volume_nodes,
@@ -114,12 +115,18 @@ def plan_round(
         plan, placement = fall_back_to_stop_first(
             snapshot, node_columns, view, plan, groups, placement, scope
         )
-    gate = StopGate(snapshot, observed, node_columns, held).decide(
-        plan.actions, placement.evictions
-    )
+    context = PlanningContext(snapshot, observed, now_unix_s, ids, held)
+    context.wake_at_unix_s = plan.wake_at_unix_s
+    gate = StopGate(context, node_columns).decide(plan.actions, placement.evictions)
     waits = {(slot.service_key, text): None for slot, text in gate.wait_by_slot.items()}
     notes = (StatusNote(service_display_name(key), text) for key, text in waits)
-    plan = replace(plan, actions=gate.actions, notes=(*plan.notes, *notes))
+    plan = replace(
+        plan,
+        actions=gate.actions,
+        notes=(*plan.notes, *notes),
+        wake_at_unix_s=context.wake_at_unix_s,
+        projects_with_wakeup=plan.projects_with_wakeup | context.projects_with_wakeup,
+    )
     placement = replace(placement, unplaced=(*placement.unplaced, *gate.unplaced))
     steps = build_steps(snapshot, observed, gate, placement, epoch=epoch, now_unix_s=now_unix_s)
     steps, left = _limit_steps(snapshot, steps, steps_max)

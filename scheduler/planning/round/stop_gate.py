@@ -2,14 +2,15 @@
 
 A task that stops before its successor starts leaves a gap. It keeps running until
 
-1. its service can spare it (`unavailable_max`), counting replicas that are down for any reason;
+1. its service (`unavailable_max`) or its set (`set_budget`) can spare it, counting replicas that
+   are down for any reason;
 2. a node can take its successor; and
 3. that node has the successor's image, and no other program holds its ports.
 
 A task that is known not to serve skips the first; the others delay no repair, since its successor
 could not start sooner, and it may still work or recover. A displaced task waits only for the third,
-or a budget would outrank a priority. One whose volume moves waits only for the first: that
-operation has checked the others.
+or a budget would outrank a priority. One whose volume moves skips the second: that operation has
+checked it.
 
 For an eviction, placement names the node, the service and the number of tasks. Tasks that are not
 running are chosen first, then the highest slots. They are stopped normally, with their grace
@@ -31,6 +32,7 @@ from dray.model import (
     AffinityTarget,
     AttemptState,
     ServiceKey,
+    ServiceRevision,
     ServiceSpec,
     SlotKey,
     TaskAssignment,
@@ -48,7 +50,11 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set, list_member_pins
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
+from dray.scheduler.planning.round.set_budget import BUDGET_HINT, SET_WAIT_PREFIX, SetBudget
 from dray.scheduler.store.core.snapshot import Snapshot
 
 _NAMED_SLOTS_MAX: Final = 3
@@ -59,7 +65,7 @@ class StopKind(enum.Enum):
 
     REPLACEMENT = "voluntary: waits for the budget, a node and the image"
     PREEMPTION = "voluntary: waits for the image"
-    VOLUME_MOVE = "voluntary: waits for the budget"
+    VOLUME_MOVE = "voluntary: waits for the budget and the image"
     REQUESTED = "a user has asked for the stop itself"
     REPAIR = "the task does not serve, or another one serves in its place"
     PROTECTION = "the task would write to data that must not change"
@@ -125,39 +131,35 @@ class GateDecision:
 class StopGate:
     """The gate of one round."""
 
-    def __init__(
-        self,
-        snapshot: Snapshot,
-        observed: ObservedState,
-        node_columns: ClusterViewBuilder,
-        assigned: Mapping[ServiceKey, Mapping[int, list[AssignedTask]]],
-    ) -> None:
-        """Store what the round is planned from."""
-        self._snapshot = snapshot
-        self._observed = observed
+    def __init__(self, context: PlanningContext, node_columns: ClusterViewBuilder) -> None:
+        """Store what the round is planned from; wake-up times are requested from `context`."""
+        self._context = context
+        self._snapshot = context.snapshot
+        self._observed = context.observed
         self._node_columns = node_columns
-        self._assigned = assigned
+        self._assigned = context.assigned_tasks
         self._decision = GateDecision()
         self._down_slots: dict[ServiceKey, set[int]] = {}
 
     def decide(self, actions: Sequence[Action], evictions: Sequence[Eviction]) -> GateDecision:
         """Return the actions and evictions that pass, and why the others wait."""
         gaps = [move for move in map(_find_gap, actions) if move and not self._is_job(move)]
-        held = {  # first: their operations time out, and an update does not
-            action.task_id
+        volume_moves = {
+            action.task_id: action.slot
             for action in actions
-            if isinstance(action, StopTask)
-            and classify_stop(action.reason) is StopKind.VOLUME_MOVE
-            and not self._claim_budget(action.slot, action.task_id)
+            if isinstance(action, StopTask) and classify_stop(action.reason) is StopKind.VOLUME_MOVE
         }
-        spared = [move for move in gaps if self._claim_budget(move.slot, move.old_task_id)]
-        targets = self._place_successors(spared)
-        passed = {
-            move.slot
-            for move in spared
-            if move.slot in targets and self._can_start(move, targets[move.slot])
+        # Volume moves come first: their operations time out, and an update does not.
+        stops = volume_moves | {move.old_task_id: move.slot for move in gaps}
+        held = {task_id for task_id, slot in stops.items() if not self._claim_budget(slot, task_id)}
+        held |= self._hold_for_successors(gaps, held)
+        held |= {
+            task_id for task_id, slot in volume_moves.items() if self._lacks_image_at_target(slot)
         }
-        held |= {move.old_task_id for move in gaps if move.slot not in passed}
+        if held_members := self._hold_members(stops, held):
+            held |= held_members
+            held |= self._hold_for_successors(gaps, held)  # those members free no capacity
+        self._decision.image_needs |= self._context.image_needs
         self._decision.actions = tuple(
             action
             for action in actions
@@ -165,9 +167,52 @@ class StopGate:
         )
         if evictions:
             starts = {a.slot: a for a in actions if isinstance(a, CreateTask | MoveTask)}
-            ready = [e for e in evictions if self._has_image(starts[e.slot], e.node_id)]
+            ready = [
+                e
+                for e in evictions
+                if self._has_image(e.slot, starts[e.slot].service_revision, e.node_id)
+            ]
             self._decision.evictions = tuple(eviction_stops(self._snapshot, self._observed, ready))
         return self._decision
+
+    def _hold_for_successors(self, gaps: Iterable[MoveTask], held: set[TaskId]) -> set[TaskId]:
+        """Return the further tasks whose successors lack a node, an image or a port."""
+        moves = [move for move in gaps if move.old_task_id not in held]
+        targets = self._place_successors(moves)
+        return {
+            move.old_task_id
+            for move in moves
+            if move.slot not in targets or not self._can_start(move, targets[move.slot])
+        }
+
+    def _lacks_image_at_target(self, slot: SlotKey) -> bool:
+        """Return whether a plain volume moves to a node that has not confirmed a task's image."""
+        key = slot.service_key
+        revision = target_revision(self._snapshot.services[key], self._snapshot.rollouts.get(key))
+        return any(
+            not self._has_image(slot, revision, operation.node_id)
+            for pin in list_member_pins(self._snapshot, slot)
+            if (operation := pin.running_operation)
+            and operation.kind == "transfer"
+            and operation.node_id
+        )
+
+    def _hold_members(self, stops: Mapping[TaskId, SlotKey], held: set[TaskId]) -> set[TaskId]:
+        """Return the further tasks that their sets cannot spare."""
+        by_set: defaultdict[MemberSet, list[AssignedTask]] = defaultdict(list)
+        for task_id, slot in stops.items():
+            if member_set := find_set(self._snapshot, slot.service_key):
+                tasks = self._assigned[slot.service_key][slot.slot]
+                by_set[member_set] += [item for item in tasks if item.task.task_id == task_id]
+        kept: set[TaskId] = set()
+        for member_set, tasks in by_set.items():
+            self._context.current_project = member_set.project
+            ready = [item for item in tasks if item.task.task_id not in held]
+            budget = SetBudget(self._context, member_set)
+            waits = budget.admit(ready, are_others_due=len(ready) < len(tasks))
+            self._decision.wait_by_slot |= waits
+            kept |= {item.task.task_id for item in ready if item.task.slot in waits}
+        return kept
 
     def _is_job(self, move: MoveTask) -> bool:
         return self._snapshot.services[move.slot.service_key].spec.mode.kind in JOB_KINDS
@@ -178,6 +223,8 @@ class StopGate:
         spec = self._snapshot.services[key].spec
         if spec.dray.unavailable_max is None or self._observed.is_task_broken(task_id):
             return True
+        if find_set(self._snapshot, key):  # the budget is that of the whole set
+            return True
         if key not in self._down_slots:
             self._down_slots[key] = self._list_down_slots(key, spec)
         down = self._down_slots[key]
@@ -187,9 +234,7 @@ class StopGate:
             return True
         others = sorted(down - {slot.slot})[:_NAMED_SLOTS_MAX]
         names = ", ".join(slot_name(key.service, number) for number in others)
-        self._decision.wait_by_slot[slot] = (
-            f"{names} must serve first; to go on without that, raise x-dray.unavailable_max"
-        )
+        self._decision.wait_by_slot[slot] = f"{names} must serve first{BUDGET_HINT}"
         return False
 
     def _list_down_slots(self, key: ServiceKey, spec: ServiceSpec) -> set[int]:
@@ -222,7 +267,7 @@ class StopGate:
         targets |= {placed.slot: placed.node_id for placed in trial.placed}
         targets |= {eviction.slot: eviction.node_id for eviction in trial.evictions}
         evicting = {eviction.slot.service_key for eviction in trial.evictions}
-        self._decision.unplaced = tuple(
+        self._decision.unplaced += tuple(
             group for group in trial.unplaced if group.slots[0].service_key not in evicting
         )
         unplaced = {slot for group in self._decision.unplaced for slot in group.slots}
@@ -240,24 +285,31 @@ class StopGate:
             and (before.local_image_names, before.spec.ports)
             == (after.local_image_names, after.spec.ports)
         )
-        return (bool(is_same) and node_id == move.old_node_id) or self._has_image(move, node_id)
+        return (bool(is_same) and node_id == move.old_node_id) or self._has_image(
+            move.slot, move.service_revision, node_id
+        )
 
-    def _has_image(self, start: CreateTask | MoveTask, node_id: NodeId) -> bool:
+    def _has_image(self, slot: SlotKey, revision: ServiceRevision, node_id: NodeId) -> bool:
         """Return whether a node has confirmed an image; if not, request it."""
         if self._observed.image_checks is None:
             return True
-        need = ImageNeed(start.slot.service_key, start.service_revision, node_id)
+        need = ImageNeed(slot.service_key, revision, node_id)
         check = self._observed.image_checks.get(need)
         if check is not None and not check.failure:
             return True
         self._decision.image_needs.add(need)
         node = self._snapshot.nodes.get(node_id)
         state = "is pulling the image" if check is None else check.failure
-        self._decision.wait_by_slot[start.slot] = (
+        self._decision.wait_by_slot[slot] = (
             f"{node.name if node else node_id} {state}; no task stops until it is there, "
             "except by `dray stop`"
         )
         return False
+
+
+def is_budget_wait(reason: str) -> bool:
+    """Return whether a slot's reason to wait is another replica, which no new node would help."""
+    return reason.startswith(SET_WAIT_PREFIX) or reason.endswith(BUDGET_HINT)
 
 
 def _find_gap(action: Action) -> MoveTask | None:

@@ -29,6 +29,8 @@ from dray.scheduler.features.volumes.core.backups.volumes import (
 from dray.scheduler.features.volumes.core.operations import Kind, VolumeBusy, raise_if_failed
 from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set
+from dray.scheduler.planning.reconcile.data.users import list_services
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.keys import backup_status_key
@@ -61,11 +63,12 @@ class _Run:
     start: Callable[[], Awaitable[object]]
     volume: PolicyVolume | None = None
     began_s: float = 0.0  # monotonic; set when it starts
+    sets: frozenset[MemberSet] = frozenset()
 
     def to_slot(self, now_s: float) -> RunSlot:
         """Return what it occupies."""
         project = self.volume.key.project if self.volume else ""
-        return RunSlot(project, self.target, self.node_id, now_s - self.began_s)
+        return RunSlot(project, self.target, self.node_id, now_s - self.began_s, self.sets)
 
 
 class BackupLoop:
@@ -133,7 +136,10 @@ class BackupLoop:
         targets, now_s = snapshot.backup_targets, self._clock.monotonic_s()
         held = {name for name, target in targets.items() if await self._expire(group, target)}
         snapshot = self._operations.environment.mirror.snapshot
-        for run in sorted(self._list_due_runs(snapshot), key=lambda run: run.last_unix_s):
+        for due in sorted(self._list_due_runs(snapshot), key=lambda run: run.last_unix_s):
+            users = list_services(snapshot, due.volume.key) if due.volume else ()
+            sets = (find_set(snapshot, key) for key in users)
+            run = replace(due, sets=frozenset(filter(None, sets)))
             running = [other.to_slot(now_s) for other in self._running.values()]
             if (
                 run.name in self._running

@@ -11,6 +11,7 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.core import promotion
 from dray.scheduler.features.volumes.core.operations import CLEANUP_STEPS, Facts, Kind, Step
 from dray.scheduler.features.volumes.core.releases import find_blocking_service
+from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -114,6 +115,8 @@ def _add_users(view: ReplicationView, pins: Sequence[VolumePin], facts: Facts) -
     user = f"{tasks[0].slot.project}/{tasks[0].slot.service}" if tasks else ""
     running = (snapshot.services.get(task.slot.service_key) for task in tasks if not task.stop)
     has_budget = any(r and r.spec.dray.unavailable_max is not None for r in running)
-    if has_budget and pins[0].operation and pins[0].operation.step == Step.STOP:
-        user += ", which waits for another replica to serve (x-dray.unavailable_max),"
+    is_member = any(find_set(snapshot, task.slot.service_key) for task in tasks if not task.stop)
+    if (has_budget or is_member) and pins[0].operation and pins[0].operation.step == Step.STOP:
+        peer = "member of its set" if is_member else "replica"
+        user += f", which waits for another {peer} to serve (x-dray.unavailable_max),"
     return replace(facts, user=user, stop_timeout_s=stop_s + STOP_MARGIN_S)

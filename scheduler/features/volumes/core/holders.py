@@ -11,6 +11,7 @@ from typing import Final
 
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
+from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
 from dray.scheduler.planning.replication.groups import VolumeGroup
 from dray.scheduler.planning.replication.nodes import ReplicationView
 
@@ -49,8 +50,15 @@ def choose_holders(
         if not candidates or len(holders) >= 2 * wanted_count + 2:
             break
         zones = {view.zone_of(node) for node in (group.node_id, *good)}
-        _, _, _, best = min(
-            (view.zone_of(node) in zones, load_by_node.get(node, 0), view.name_of(node), node)
+        peers = {node for key in group.services for node in list_peer_nodes(view.snapshot, key)}
+        *_, best = min(
+            (
+                node in peers,
+                view.zone_of(node) in zones,
+                load_by_node.get(node, 0),
+                view.name_of(node),
+                node,
+            )
             for node in candidates
         )
         holders.append(best)

@@ -2,19 +2,32 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from dray.errors import FailedPrecondition, NotFound
-from dray.model import NodeRecord, ServiceKey, VolumeSpec, is_in_engine
+from dray.model import (
+    NodeRecord,
+    ServiceKey,
+    ServiceModeKind,
+    SlotKey,
+    VolumeSpec,
+    is_in_engine,
+)
 from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.features.volumes.core.operations import check_editable
+from dray.scheduler.planning.placement import TaskGroup, place
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
+from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     pin_volume_to_node,
     volume_display_name,
 )
-from dray.scheduler.planning.reconcile.data.users import list_services, list_tasks
+from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_member_pins
+from dray.scheduler.planning.reconcile.data.users import find_owner_slots, list_services, list_tasks
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -63,8 +76,12 @@ def check_move(
     key: VolumeKey,
     node_id: NodeId,
     user: str | None = None,
+    *,
+    may_stop_member: bool = False,
 ) -> VolumeSpec:
     """Return the declaration of a volume that may move now; `user` None: it was authorized before.
+
+    With `may_stop_member`, a running member of a set is no obstacle: the move itself stops it.
 
     Raises:
         DrayError: See `move_volume`.
@@ -74,12 +91,15 @@ def check_move(
     record = snapshot.projects.get(project)
     declared = [spec for spec in record.spec.volumes if not spec.external] if record else []
     moved = next((spec for spec in declared if spec.name == volume), None)
-    if moved is None and any(could_expand_to(spec.name, volume) for spec in declared):
-        raise FailedPrecondition(
-            f"{project}/{volume} belongs to one replica, and such a volume cannot be moved",
-            hint="stop its service, back it up with `dray volume backup`, and run "
-            f"`dray volume restore {project}/{volume} --at latest --node {target.name}`",
-        )
+    template = next((spec for spec in declared if could_expand_to(spec.name, volume)), None)
+    if moved is None and template is not None:
+        if not find_owner_slots(snapshot, key):
+            raise FailedPrecondition(
+                f"{project}/{volume} is not the volume of one replica, and has placeholders",
+                hint="stop its service, back it up with `dray volume backup`, and run "
+                f"`dray volume restore {project}/{volume} --at latest --node {target.name}`",
+            )
+        moved = replace(template, name=volume)
     if moved is None:
         raise NotFound(
             f"project {project} declares no volume {volume}", hint="see `dray volume ls`"
@@ -92,8 +112,11 @@ def check_move(
         )
     # Before asking the user to stop them.
     check_placement(snapshot, list_services(snapshot, key), target, observed, action="move")
-    for _, task in list_tasks(snapshot, key):
-        raise volume_in_use_error(task.slot.service_key)
+    slots = [task.slot for _, task in list_tasks(snapshot, key)]
+    if slots and not (may_stop_member and _is_only_data_of_member(snapshot, key, slots)):
+        raise volume_in_use_error(slots[0].service_key)
+    if slots:
+        _check_can_start(snapshot, observed, slots, node_id)
     old = snapshot.volume_pins.get(key)
     if old is not None and any(copy.node_id == node_id for copy in old.stale_copies):
         name, label = target.name, volume_display_name(snapshot, old)
@@ -103,6 +126,38 @@ def check_move(
             f"`dray volume recover {label} --from {name}`",
         )
     return moved
+
+
+def _is_only_data_of_member(snapshot: Snapshot, key: VolumeKey, slots: list[SlotKey]) -> bool:
+    """Return whether one member, and perhaps its sidecars, could follow a volume."""
+    return sum(find_set(snapshot, slot.service_key) is not None for slot in slots) == 1 and all(
+        (record := snapshot.services.get(slot.service_key)) is not None
+        and record.spec.mode.kind is ServiceModeKind.REPLICATED
+        and [pin.volume for pin in list_member_pins(snapshot, slot)] == [key.volume]
+        for slot in slots
+    )
+
+
+def _check_can_start(
+    snapshot: Snapshot, observed: NodeObservations, slots: list[SlotKey], node_id: NodeId
+) -> None:
+    """Refuse to stop tasks for a node that could not take them, or would lack some data."""
+    name = f"{slots[0].project}/{slots[0].service}"
+    if any(slot in slots for node in observed.values() for slot, _ in node.anonymous_data):
+        raise FailedPrecondition(
+            f"{name} has data in an anonymous volume, which would stay behind",
+            hint=f"if it may be lost, run `dray stop {name}` first",
+        )
+    groups = [
+        TaskGroup(slot.service_key, snapshot.services[slot.service_key].spec, (slot,), 1, node_id)
+        for slot in slots
+    ]
+    view = ClusterViewBuilder().current_view(snapshot, ObservedState(observed))
+    for unplaced in place(view, groups).unplaced:
+        raise FailedPrecondition(
+            f"{name} could not start after the move: {unplaced.explanation}",
+            hint=f"choose another node; to move it anyway, run `dray stop {name}` first",
+        )
 
 
 def check_placement(

@@ -66,12 +66,12 @@ class MoveHandlers(VolumeHandlers):
 
     @Rpc("TransferVolume", Right.DEPLOY, Routing.LEADER)
     async def transfer_volume(self, request: cluster_pb2.TransferVolumeRequest, emit: Emit) -> None:
-        """Move a plain volume that no task uses."""
+        """Move a plain volume that no task uses, or only a member of a set."""
         key = VolumeKey(check_project_name(request.project), request.volume)
 
         def draft(view: ReplicationView, call: WriteContext) -> Draft:
             snapshot, node_id = view.snapshot, find_node(view.snapshot, request.node).node_id
-            check_move(snapshot, view.observed.nodes, key, node_id, call.user)
+            check_move(snapshot, view.observed.nodes, key, node_id, call.user, may_stop_member=True)
             pin = find_transfer_source(view, key, request.source_node, node_id)
             pinned = replace(snapshot, volume_pins={**snapshot.volume_pins, key: pin})
             intent = VolumeOperation(kind=Kind.TRANSFER, node_id=node_id)

@@ -47,6 +47,20 @@ class ColocationGroup:
 
 
 @dataclass(frozen=True, slots=True)
+class SetPeer:
+    """A service of a set.
+
+    Attributes:
+        data_nodes: The node of each of its members that has data, whether it runs or not.
+        companions: Services that share its volumes, so that their first task decides its node.
+    """
+
+    service: ServiceKey
+    data_nodes: tuple[NodeId, ...] = ()
+    companions: tuple[ServiceKey, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class TaskGroup:
     """New tasks of one service with equal requests, which are placed together.
 
@@ -61,6 +75,7 @@ class TaskGroup:
             they do not count when replicas are kept apart.
         colocation_group: The tasks that it shares a node with, or None.
         allowed_nodes: The only possible nodes (they have mounted its network data), or None.
+        peers: The services of the set that it, or its co-location group, is kept apart from.
     """
 
     service: ServiceKey
@@ -73,6 +88,7 @@ class TaskGroup:
     leaving_task_nodes: tuple[NodeId, ...] = ()
     colocation_group: ColocationGroup | None = None
     allowed_nodes: frozenset[NodeId] | None = None
+    peers: tuple[SetPeer, ...] = ()
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -27,9 +27,10 @@ from dray.model import (
     UpdateOrder,
     has_data,
 )
-from dray.names import slot_name
+from dray.names import NodeId, slot_name
 from dray.scheduler.planning.reconcile.data.users import DataMount, IndexKey, list_data_mounts
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import ValueScope
 
 _INDEXES_MAX: Final = 3  # a write compares two snapshots, while the leader reads a third
@@ -77,6 +78,26 @@ def list_sets(snapshot: Snapshot, project: str | None = None) -> list[MemberSet]
     index = _get_index(snapshot)
     projects = sorted(index.records_by_project) if project is None else [project]
     return list(dict.fromkeys(item for name in projects for item in index.get_sets(name).values()))
+
+
+def list_member_pins(snapshot: Snapshot, member: SlotKey) -> list[VolumePin]:
+    """Return the pins of the data that keeps a task of a service's newest revision on a node."""
+    pins = {}
+    for mount in list_data_mounts(snapshot, snapshot.services[member.service_key]):
+        name = mount.expand(member.slot)
+        if member.slot > 1 and _has_directory_per_node(mount):
+            name = f"{mount.name}//{member.slot}"
+        pin = snapshot.volume_pins.get(VolumeKey(member.project, name))
+        if pin is not None and not (pin.export or pin.is_removed):
+            pins[name] = pin
+    return list(pins.values())
+
+
+def list_peer_nodes(snapshot: Snapshot, key: ServiceKey) -> list[NodeId]:
+    """Return the node with the data of each member that another service has in a service's set."""
+    member_set = find_set(snapshot, key)
+    peers = (m for m in (member_set.members if member_set else ()) if m.service_key != key)
+    return [pin.node_id for peer in peers for pin in list_member_pins(snapshot, peer)[:1]]
 
 
 class _SetIndex:
@@ -203,9 +224,13 @@ def _list_program_ids(spec: ServiceSpec) -> list[tuple[str, str]]:
 
 
 def _is_per_replica(mount: DataMount) -> bool:
-    is_apart = mount.record.spec.placement.replicas_per_node_max == 1
     return (
         _count_members(mount.record) == 1
         or mount.scope is ValueScope.SLOT
-        or (is_apart and mount.mount.kind is MountKind.BIND)
+        or _has_directory_per_node(mount)
     )
+
+
+def _has_directory_per_node(mount: DataMount) -> bool:
+    is_apart = mount.record.spec.placement.replicas_per_node_max == 1
+    return is_apart and mount.mount.kind is MountKind.BIND

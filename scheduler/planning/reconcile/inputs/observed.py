@@ -98,10 +98,14 @@ class NodeObservation:
 
 
 class ImageCheck(NamedTuple):
-    """Why a node cannot get an image (empty: it can), and whether waiting cannot help."""
+    """Why a node cannot get an image (empty: it can), and whether waiting cannot help.
+
+    `is_primary` is the result for `ImageNeed.role_of`.
+    """
 
     failure: str = ""
     is_final: bool = False
+    is_primary: bool = False
 
 
 @dataclass(frozen=True, slots=True)

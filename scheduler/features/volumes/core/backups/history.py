@@ -9,6 +9,7 @@ from typing import Final
 
 from dray.names import NodeId
 from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
 from dray.views import RunHistory
 
 PROBLEM_CHARS_MAX: Final = 1_000
@@ -76,12 +77,14 @@ class RunSlot:
         target: Its backup target.
         node_id: The node of its volume; None: it saves the cluster's state.
         age_s: How long it has run.
+        sets: The sets of which it may pause a member.
     """
 
     project: str
     target: str
     node_id: NodeId | None
     age_s: float = 0.0
+    sets: frozenset[MemberSet] = frozenset()
 
 
 def is_slow(run: RunSlot) -> bool:
@@ -90,10 +93,11 @@ def is_slow(run: RunSlot) -> bool:
 
 
 def may_start(run: RunSlot, running: Collection[RunSlot]) -> bool:
-    """Return whether a run's node and target have capacity for it."""
+    """Return whether a run's node and target have capacity, and no run pauses its sets."""
     counted = [other for other in running if other.project == run.project or not is_slow(other)]
     return (
         sum(other.node_id == run.node_id for other in counted) < RUNS_PER_NODE_MAX
         and sum(other.target == run.target for other in counted) < RUNS_PER_TARGET_MAX
         and sum(other.node_id == run.node_id for other in running) < ALL_RUNS_PER_NODE_MAX
+        and all(run.sets.isdisjoint(other.sets) for other in running)
     )

@@ -1,0 +1,104 @@
+"""Decides for the stop gate whether a set can spare a member now.
+
+- A member that serves waits while another one is down, or on a drained node, which may reboot.
+- An unhealthy member cannot wait for that, since the update may be its repair. But it may only
+  lack the member that is being replaced, so it waits for that replacement.
+- A member whose container does not run waits for nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from dray.model import AttemptState, Health, SlotKey
+from dray.scheduler.planning.reconcile import AssignedTask
+from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.members import (
+    check_role,
+    has_elapsed,
+    list_down_members,
+    list_member_tasks,
+)
+
+SET_WAIT_PREFIX: Final = "set "
+BUDGET_HINT: Final = "; to go on without that, raise x-dray.unavailable_max"
+# While no member serves, a new one may be unable to become healthy before the next is replaced.
+REPAIR_INTERVAL_S: Final = 10.0
+
+
+class SetBudget:
+    """The budget of one set in one round."""
+
+    def __init__(self, context: PlanningContext, member_set: MemberSet) -> None:
+        """Find the members that are down, that are being replaced, and that may go down soon."""
+        self._context, self._set = context, member_set
+        tasks = [item for slot in member_set.members for item in list_member_tasks(context, slot)]
+        self._is_any_serving = any(map(context.is_task_serving, tasks))
+        self._down = dict.fromkeys(list_down_members(context, member_set))
+        self._changing = dict.fromkeys(item.task.slot for item in tasks if self._is_changing(item))
+        self._drained = {i.task.slot: i.node_id for i in tasks if context.is_drained(i.node_id)}
+
+    def admit(self, tasks: Iterable[AssignedTask], *, are_others_due: bool) -> dict[SlotKey, str]:
+        """Return what those tasks wait for that may not stop now.
+
+        Args:
+            are_others_due: Further members wait for a node or an image.
+        """
+        waits: dict[SlotKey, str] = {}
+        roles = [(item, check_role(self._context, item)) for item in tasks]
+        has_others = are_others_due or not all(role and role.is_primary for _, role in roles)
+        for item, role in roles:
+            if role is None:
+                reason = "checking which member is the primary"
+            elif role.is_primary and has_others:
+                reason = "the primary goes last"
+            else:
+                reason = self._claim(item)
+            if reason:
+                failure = f" ({role.failure})" if role and role.failure else ""
+                waits[item.task.slot] = f"{SET_WAIT_PREFIX}{self._set.name}: {reason}{failure}"
+        return waits
+
+    def _claim(self, item: AssignedTask) -> str:
+        """Return why a member must keep running; if it need not, count it as down."""
+        context, slot = self._context, item.task.slot
+        attempt = context.latest_attempt(item)
+        budget = max(1, context.snapshot.services[slot.service_key].spec.dray.unavailable_max or 1)
+        is_broken = context.observed.is_task_broken(item.task.task_id)
+        if attempt is None or attempt.state is AttemptState.RUNNING:
+            down = [
+                other for other in (self._changing if is_broken else self._down) if other != slot
+            ]
+            if len(down) >= budget:
+                hint = "" if all(map(self._is_returning, down)) else BUDGET_HINT
+                return f"{self._set.format_members(down)} must serve first{hint}"
+            drained = [] if is_broken or slot in self._drained else list(self._drained)
+            if len({*down, *drained}) >= budget:
+                node = context.node_name(self._drained[drained[0]])
+                name = self._set.format_members(drained[:1])
+                return f"{name} is on a drained node; to go on, run `dray node activate {node}`"
+        self._down[slot] = self._changing[slot] = None
+        return ""
+
+    def _is_returning(self, member: SlotKey) -> bool:
+        tasks = list_member_tasks(self._context, member)
+        return member in self._changing or any(map(self._context.is_task_serving, tasks))
+
+    def _is_changing(self, item: AssignedTask) -> bool:
+        """Return whether a task stops for a successor, or is a successor that still starts."""
+        context, attempt = self._context, self._context.latest_attempt(item)
+        if not context.is_schedulable(item.node_id):
+            return False
+        if item.task.stop or attempt is None:
+            return True
+        newest = context.snapshot.services[item.task.slot.service_key].revision
+        if attempt.attempt > 1 or not context.matches_revision(item, newest):
+            return False
+        if attempt.state is AttemptState.RUNNING:
+            return attempt.health is Health.STARTING and (
+                self._is_any_serving
+                or not has_elapsed(context, attempt.started_unix_s, REPAIR_INTERVAL_S)
+            )
+        return attempt.state < AttemptState.RUNNING

@@ -1,0 +1,358 @@
+"""Sets, from a Compose file to the rounds that place and replace their members."""
+
+import json
+import random
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from dray.errors import FailedPrecondition
+from dray.model import AttemptReport, AttemptState, Availability, Health, NodeCondition
+from dray.scheduler.features.volumes.core.moves import check_move
+from dray.scheduler.planning.reconcile import (
+    DeleteVerdict,
+    NodeObservation,
+    ObservedState,
+    StoreVerdict,
+)
+from dray.scheduler.planning.reconcile.data.member_sets import list_sets
+from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.members import describe_shared_nodes
+from dray.scheduler.planning.round.plan import plan_round
+from dray.scheduler.planning.round.stop_gate import is_budget_wait
+from dray.scheduler.planning.round.transactions import step_batches
+from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import VolumeOperation
+from tests.builders import EPOCH, a_record, node_id
+from tests.unit.dray.compose.project.test_as_docker_takes_it import loaded
+from tests.unit.scheduler.planning.round.test_plan import ROOM, Leader, stored
+
+VOLUMES = {f"d{n}": {"name": f"d{n}"} for n in range(1, 7)} | {"each": {"name": "d{{.Task.Slot}}"}}
+PRIMARY = {"x-dray": {"set": {"primary": "is-primary"}}}
+START_S = 3
+
+
+def as_services(count=3, **keys):
+    """Return members that are a service each."""
+    numbers = range(1, count + 1)
+    return {f"m{n}": {"image": "db:1", "volumes": [f"d{n}:/data"], **keys} for n in numbers}
+
+
+def as_replicas(count=3, deploy=(), **keys):
+    """Return members that are the replicas of one service."""
+    deploy = {"replicas": count, **dict(deploy)}
+    return {"m": {"image": "db:1", "volumes": ["each:/data"], "deploy": deploy, **keys}}
+
+
+both_forms = pytest.mark.parametrize("form", [as_services, as_replicas])
+
+
+def number_of(task):
+    """Return a member's number in either form."""
+    return int(task.slot.service[1:] or task.slot.slot)
+
+
+class Cluster(Leader):
+    """One round a second. Members are healthy after `START_S`, if `is_well` says so."""
+
+    def __init__(self, services, nodes=3, zones="", paused=()):
+        super().__init__(nodes, ROOM)
+        self.now_s, self.revision, self.started, self.checks = 1_000.0, 0, {}, {}
+        self.primary, self.lost, self.has_health_check = 0, set(), True
+        self.is_well = lambda task: True
+        self.has_crashed = lambda task: False
+        self.stops, self.down_max = [], 0
+        for number, zone in enumerate(zones, 1):
+            self.edit_node(node_id(number), labels=(("zone", zone),))
+        for number in paused:
+            self.edit_node(node_id(number), availability=Availability.PAUSE)
+        self.apply(services)
+        self.run(10)
+        self.down_max = 0
+        for number in paused:
+            self.edit_node(node_id(number), availability=Availability.ACTIVE)
+
+    def edit_node(self, node, **changes):
+        """Change a node's record."""
+        nodes = {**self.snapshot.nodes, node: replace(self.snapshot.nodes[node], **changes)}
+        self.snapshot = replace(self.snapshot, nodes=nodes)
+
+    def apply(self, services):
+        """Store the next revision of all services."""
+        file = {"services": services, "volumes": VOLUMES, "networks": {"other": {}}}
+        project = replace(loaded(json.dumps(file)).project, name="shop")
+        self.snapshot = replace(self.snapshot, projects={"shop": ProjectRecord(project)})
+        self.revision += 1
+        self.ask(*(a_record(spec, revision=self.revision) for spec in project.services))
+
+    def locate(self):
+        """Return the members' nodes by number."""
+        return {
+            number_of(task): node
+            for node, assignment in self.snapshot.assignments.items()
+            for task in assignment.tasks
+            if task.slot.service.startswith("m")
+        }
+
+    def report(self, task):
+        """Return what a task's node says of it."""
+        since_s = self.started.setdefault(task.task_id, self.now_s)
+        state, health = AttemptState.RUNNING, Health.NONE
+        if self.has_health_check:
+            health = Health.STARTING if self.now_s < since_s + 60 else Health.UNHEALTHY
+            if self.now_s >= since_s + START_S and self.is_well(task):
+                health = Health.HEALTHY
+        if task.stop:
+            state = AttemptState.STOPPED
+        elif task.slot.service.startswith("i"):
+            state = AttemptState.COMPLETED
+        elif self.has_crashed(task) and self.now_s > since_s + START_S:
+            state = AttemptState.FAILED
+        return AttemptReport(task.task_id, 1, state, health, started_unix_s=since_s)
+
+    def observe(self):
+        """Return the reports of all nodes."""
+        conditions = dict.fromkeys(self.lost, NodeCondition.DOWN)
+        nodes = {
+            node: NodeObservation(conditions.get(node, NodeCondition.READY), 0, info)
+            for node, info in self.infos.items()
+        }
+        attempts = {task.task_id: self.report(task) for task in self.tasks()}
+        return ObservedState(nodes, attempts, image_checks=self.checks)
+
+    def run(self, seconds=70):
+        """Plan and store rounds; return what slots wait for in the last."""
+        for _ in range(seconds):
+            self.now_s += 1
+            observed, tasks = self.observe(), self.tasks()
+            down = sum(observed.is_task_broken(task.task_id) for task in tasks)
+            self.down_max = max(self.down_max, down)
+            self.stops += [number_of(task) for task in tasks if task.stop]
+            planned = plan_round(
+                self.snapshot,
+                observed,
+                self.fleet,
+                epoch=EPOCH,
+                now_unix_s=self.now_s,
+                ids=self.ids,
+            )
+            primaries = {task.task_id for task in tasks if number_of(task) == self.primary}
+            self.checks |= {
+                need: ImageCheck(is_primary=need.role_of in primaries)
+                for need in planned.image_needs
+            }
+            self.store(planned)
+        return list(planned.wait_by_slot.values())
+
+    def store(self, planned):
+        """Commit a round."""
+        old = self.snapshot
+        batches = step_batches(old, planned.steps, EPOCH)
+        assignments = {a.node_id: stored(a) for batch in batches for a in batch.assignments}
+        verdicts = [c.verdict for c in planned.plan.verdicts if isinstance(c, StoreVerdict)]
+        deleted = [c.verdict for c in planned.plan.verdicts if isinstance(c, DeleteVerdict)]
+        pins = [pin for step in planned.steps for _, pin in step.volume_pins]
+        self.snapshot = replace(
+            old,
+            assignments=old.assignments | assignments,
+            rollouts={key: v for key, v in old.rollouts.items() if v not in deleted}
+            | {v.service: v for v in verdicts if isinstance(v, RolloutVerdict)},
+            job_verdicts=old.job_verdicts
+            | {v.slot: v for v in verdicts if isinstance(v, JobVerdict)},
+            volume_pins=old.volume_pins | {VolumeKey("shop", pin.volume): pin for pin in pins},
+        )
+
+    def describe_sharing(self):
+        """Return the report of members on one node."""
+        context = PlanningContext(self.snapshot, self.observe(), self.now_s, self.ids)
+        return list(describe_shared_nodes(context, *list_sets(self.snapshot)))
+
+
+START_FIRST = {"deploy": {"update_config": {"order": "start-first"}}}
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_set"),
+    [
+        ({}, {"image": "db:2"}, True),
+        ({"command": "db --name a"}, {"command": "sh -c 'mkdir /x; exec db --name b'"}, True),
+        ({"image": "redis"}, {"image": "redis", "command": "redis-server --replicaof m1 1"}, True),
+        ({"image": "m1:dray-0123456789ab"}, {"image": "m2:dray-0123456789ab"}, True),
+        ({"image": "etcd"}, {"image": "etcd", **START_FIRST}, True),
+        ({"x-dray": {"set": "a"}}, {"image": "x", "volumes": [], "x-dray": {"set": "a"}}, True),
+        ({"x-dray": {"set": True}}, {"volumes": [], "x-dray": {"set": "true"}}, True),
+        ({}, {"image": "other"}, False),
+        ({"command": "redis-server a.conf"}, {"command": "redis-server b.conf --sentinel"}, False),
+        ({"command": "python web.py"}, {"command": "python worker.py"}, False),
+        ({"command": "bundle exec puma"}, {"command": "bundle exec sidekiq"}, False),
+        ({}, {"volumes": ["d1:/data"]}, False),
+        ({}, {"volumes": ["d2:/data:ro"]}, False),
+        ({}, {"volumes": ["d2:/cache"]}, False),
+        ({}, {"networks": ["other"]}, False),
+        ({}, {"deploy": {"replicas": 2}}, False),
+        ({}, {"deploy": {"mode": "global"}}, False),
+        ({}, START_FIRST, False),
+        ({}, {"x-dray": {"set": False}}, False),
+        ({"x-dray": {"set": "a"}}, {"x-dray": {"set": "b"}}, False),
+    ],
+)
+def test_a_set_is_one_program_on_separate_data(first, second, is_set):
+    """Unless the file says otherwise."""
+    services = as_services(2)
+    cluster = Cluster({"m1": services["m1"] | first, "m2": services["m2"] | second})
+    assert [len(item.members) for item in list_sets(cluster.snapshot)] == [2] * is_set
+
+
+@both_forms
+def test_members_are_spread_over_nodes_and_zones(form):
+    """With too few nodes, evenly."""
+    cluster = Cluster(form(), nodes=6, zones="aaaabc")
+    assert {cluster.snapshot.nodes[node].zone for node in cluster.locate().values()} == {*"abc"}
+    cluster = Cluster(form(6))
+    assert list(Counter(cluster.locate().values()).values()) == [2, 2, 2]
+    assert not cluster.describe_sharing()
+
+
+def test_other_services_stay_packed():
+    """The same services, declared independent."""
+    assert len(set(Cluster(as_services(**{"x-dray": {"set": False}})).locate().values())) == 1
+
+
+def test_jobs_that_prepare_the_volumes_are_spread():
+    """They run first, so they decide the members' nodes."""
+    services = as_services()
+    for n in (1, 2, 3):
+        services[f"i{n}"] = {"image": "chown", "volumes": [f"d{n}:/data"]}
+        services[f"m{n}"]["depends_on"] = {f"i{n}": {"condition": "service_completed_successfully"}}
+    assert len(set(Cluster(services).locate().values())) == 3
+
+
+@both_forms
+def test_members_on_one_node_stay_and_are_reported(form):
+    """The suggested move is accepted while the member runs, unless it could not start there."""
+    cluster = Cluster(form(), paused=(2, 3))
+    cluster.run(5)
+    assert not cluster.stops
+    [text] = cluster.describe_sharing()
+    assert text.endswith("dray volume move shop/d3 n2; dray volume move shop/d2 n3")
+    move = cluster.observe().nodes, VolumeKey("shop", "d3"), node_id(2)
+    assert check_move(cluster.snapshot, *move, may_stop_member=True).name == "d3"
+    with pytest.raises(FailedPrecondition, match="uses the volume"):
+        check_move(cluster.snapshot, *move)
+    cluster.edit_node(node_id(2), availability=Availability.DRAIN)
+    with pytest.raises(FailedPrecondition, match=r"could not start after the move: .*drained"):
+        check_move(cluster.snapshot, *move, may_stop_member=True)
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_an_update_takes_one_member_at_a_time_and_the_primary_last(seed):
+    """Whatever `update_config` and `depends_on` say."""
+    rng = random.Random(seed)
+    count, form = rng.randint(2, 4), rng.choice([as_services, as_replicas])
+    config = {
+        "parallelism": rng.randint(0, 2),
+        "order": rng.choice(["start-first", "stop-first"]),
+        "delay": rng.choice(["0s", "4s"]),
+    }
+    services = form(count, deploy={"update_config": config}, **PRIMARY)
+    if form is as_services and rng.random() < 0.5:
+        services["m2"]["depends_on"] = ["m1"]
+    cluster = Cluster(services)
+    cluster.primary, cluster.has_health_check = rng.randint(1, count), rng.random() < 0.7
+    cluster.apply({name: service | {"image": "db:2"} for name, service in services.items()})
+    assert not cluster.run()
+    assert sorted(cluster.stops) == list(range(1, count + 1))
+    assert (cluster.down_max, cluster.stops[-1]) == (1, cluster.primary)
+
+
+@both_forms
+@pytest.mark.parametrize("cause", ["lost", "drained"])
+def test_an_update_waits_while_a_member_is_down_or_about_to_be(form, cause):
+    """Until the user raises the budget."""
+    cluster = Cluster(form())
+    if cause == "lost":
+        cluster.lost.add(cluster.locate()[3])
+    else:
+        cluster.edit_node(cluster.locate()[3], availability=Availability.DRAIN)
+    cluster.apply(form(image="db:2"))
+    waits = cluster.run(20)
+    assert not cluster.stops
+    assert ("unavailable_max" if cause == "lost" else "node activate") in waits[0]
+    assert is_budget_wait(waits[0])
+    cluster.apply(form(image="db:2", **{"x-dray": {"unavailable_max": 2}}))
+    cluster.run(30)
+    assert (cluster.stops, cluster.down_max) == ([1, 2], 1)
+
+
+@pytest.mark.parametrize("has_run", [True, False])
+def test_a_stopped_member_is_down_if_it_has_run(has_run):
+    """A spare service without replicas holds nothing up."""
+    stopped = {"m3": as_services(deploy={"replicas": 0})["m3"]}
+    cluster = Cluster(as_services() | ({} if has_run else stopped))
+    cluster.apply(as_services(image="db:2") | stopped)
+    cluster.run(30)
+    assert cluster.stops == ([3] if has_run else [1, 2])
+
+
+@both_forms
+@pytest.mark.parametrize("has_health_check", [True, False])
+def test_a_bad_release_takes_one_member(form, has_health_check):
+    """It serves for a moment before it crashes. The next release repairs that member first."""
+    cluster = Cluster(form())
+    cluster.has_health_check = has_health_check
+    cluster.has_crashed = lambda task: task.service_revision == 2
+    cluster.apply(form(image="db:2"))
+    cluster.run(30)
+    assert cluster.stops == [1]
+    cluster.apply(form(image="db:3"))
+    cluster.run()
+    assert ({task.service_revision for task in cluster.tasks()}, cluster.down_max) == ({3}, 1)
+
+
+def test_a_broken_member_does_not_wait_for_the_update_of_its_dependency():
+    """That update waits for it."""
+    services = as_services(2)
+    services["m2"]["depends_on"] = ["m1"]
+    cluster = Cluster(services)
+    cluster.is_well = lambda task: (number_of(task), task.service_revision) != (2, 1)
+    cluster.apply({name: service | {"image": "db:2"} for name, service in services.items()})
+    cluster.run()
+    assert cluster.stops == [2, 1]
+
+
+@both_forms
+def test_a_set_without_a_healthy_member_is_repaired_in_turn(form):
+    """It may work in spite of its health check, and no new member is healthy alone."""
+    cluster = Cluster(form())
+    cluster.is_well = lambda _: sum(task.service_revision == 2 for task in cluster.tasks()) > 1
+    cluster.apply(form(image="db:2"))
+    cluster.run(10)
+    assert cluster.stops == [1]
+    cluster.run(40)
+    assert cluster.stops == [1, 2, 3]
+
+
+def test_a_drain_moves_members_without_data_one_at_a_time():
+    """And spreads them."""
+    cluster = Cluster(as_services(volumes=[], **{"x-dray": {"set": True}}), 4, paused=(2, 3, 4))
+    cluster.edit_node(node_id(1), availability=Availability.DRAIN)
+    cluster.run(30)
+    assert (set(cluster.locate().values()), cluster.down_max) == ({*map(node_id, (2, 3, 4))}, 1)
+
+
+@both_forms
+@pytest.mark.parametrize("kind", ["move", "transfer", "conversion"])
+def test_simultaneous_volume_operations_stop_one_member(form, kind):
+    """Drains and rebalancing move members with data in this way."""
+    cluster = Cluster(form())
+    operation = VolumeOperation(kind=kind, step="stop", is_holding=True, node_id=node_id(1))
+    pins = {
+        key: replace(pin, operation=replace(operation, operation_id=key.volume))
+        for key, pin in cluster.snapshot.volume_pins.items()
+    }
+    cluster.snapshot = replace(cluster.snapshot, volume_pins=pins)
+    cluster.run(10)
+    assert cluster.stops == [1]
