@@ -8,7 +8,7 @@ permission) raises a `DrayError`, or is a fault in `list_faults` if the part rep
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol, TypeAlias
 
@@ -24,6 +24,7 @@ from dray.model import (
     PublishedPort,
     ServiceFacts,
     ServiceKey,
+    SlotKey,
     TaskAssignment,
     TaskTemplate,
     WitnessEvidence,
@@ -182,6 +183,15 @@ class NodeNetwork(Protocol):
 
     async def adopt_addresses(self, task_id: TaskId, address: str, address6: str) -> None:
         """Mark the addresses of a running container as allocated, after a start of the daemon."""
+        ...
+
+    def reserve_addresses(
+        self, members: Mapping[SlotKey, Sequence[TaskId]]
+    ) -> Mapping[SlotKey, str]:
+        """Reserve an address for each member's later tasks, and return those that are known.
+
+        It is that of the first of the given tasks that has one. Reservations outlive the tasks.
+        """
         ...
 
     async def release_addresses(self, task_id: TaskId) -> None:

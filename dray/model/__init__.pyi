@@ -136,6 +136,7 @@ from .state import Assignment as Assignment
 from .state import Confinement as Confinement
 from .state import ContentKind as ContentKind
 from .state import ContentRef as ContentRef
+from .state import MemberService as MemberService
 from .state import ProjectParts as ProjectParts
 from .state import ServiceAddress as ServiceAddress
 from .state import TaskAssignment as TaskAssignment

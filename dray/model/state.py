@@ -25,6 +25,7 @@ __all__ = [
     "Confinement",
     "ContentKind",
     "ContentRef",
+    "MemberService",
     "ProjectParts",
     "ServiceAddress",
     "TaskAssignment",
@@ -170,6 +171,7 @@ class ProjectParts:
         contents: Configs, secrets and registry credentials that tasks on this node use.
         service_addresses: Virtual IPs of services that have tasks on this node.
         traffic_shares: Shares of the traffic that revisions get during a canary update.
+        member_services: The project's services whose replicas are members of a set, on any node.
     """
 
     project: str
@@ -179,6 +181,16 @@ class ProjectParts:
     contents: tuple[ContentRef, ...] = ()
     service_addresses: tuple[ServiceAddress, ...] = ()
     traffic_shares: tuple[TrafficShare, ...] = ()
+    member_services: tuple[MemberService, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class MemberService:
+    """A service whose replicas are members of a set; `replicas` includes stopped ones."""
+
+    service: str
+    set_name: str
+    replicas: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,18 +37,16 @@ from dray.node.agent.core.assignment import (
     RejectedAssignment,
     describe_orphan_conflict,
     diff_assignment,
-    drop_unrelated_jobs,
     find_unmet_dependency,
     has_new_image_source,
+    select_dependencies,
     validate_assignment,
 )
 from dray.node.agent.core.container_request import AttemptSpec, make_placeholder_attempt
 from dray.node.agent.core.published_endpoints import (
-    build_service_facts,
     describe_node,
     has_endpoint,
     is_restarting_soon,
-    list_zone_preferences,
 )
 from dray.node.agent.core.stop_gate import Stop, may_have_lost_successor
 from dray.node.agent.core.task import (
@@ -62,6 +60,7 @@ from dray.node.agent.core.task import (
     format_exit_reason,
 )
 from dray.node.agent.disk.data_directory import DataDirectory
+from dray.node.agent.endpoint_publisher import EndpointPublisher
 from dray.node.agent.logs.archive import LogArchive
 from dray.node.agent.logs.archiver import LogArchiver
 from dray.node.agent.logs.core import LogRetention
@@ -91,7 +90,6 @@ from dray.node.agent.unhealthy_tasks import UnhealthyTaskController
 from dray.node.agent.volume_removal import VolumeRemover
 from dray.node.core.usable_endpoints import has_ready_endpoint
 from dray.node.dns.core.resolver import RECORD_TTL_S
-from dray.node.gossip.core.facts.packing import preference_fact_name
 from dray.node.interfaces import Discovery, NodeNetwork
 from dray.node.runtime.interface import (
     Container,
@@ -226,10 +224,8 @@ class Agent:
         # Containers whose process has exited, which the engine may not know yet, and whether each
         # may restart immediately.
         self._may_restart_by_exited_id: dict[str, bool] = {}
-        self._zone_preferences: set[ServiceKey] = set()
-        self._published_facts: dict[ServiceKey, object] = {}
-        self._published_assignment: AssignedTasks | None = None
-        self._published_states: tuple[TaskState, ...] = ()
+        node = describe_node(settings.node_id, settings.node_name, machine())
+        self._publisher = EndpointPublisher(parts.discovery, parts.network, settings.address, node)
         self.endpoints_published = asyncio.Event()
         self.has_adopted_containers = False
         self._has_host_rebooted = False
@@ -440,7 +436,10 @@ class Agent:
         if entry.singleton:
             await self.singletons.wait_for_lease(self.tasks.states[task_id])
         state = self.tasks.states[task_id]
-        dependencies = drop_unrelated_jobs(entry.depends_on, state, self.tasks.group_by_service())
+        peers = self.assigned.list_set_services(entry.service)
+        dependencies = select_dependencies(
+            entry.depends_on, state, self.tasks.group_by_service(), peers
+        )
         while True:
             while reason := await self._write_leases.describe_wait(self.get_attempt_spec(state)):
                 self.tasks.set_wait_reason(task_id, reason)
@@ -706,7 +705,8 @@ class Agent:
                 self.tasks.replace_state(state)
             if state.state is AttemptState.RUNNING:
                 self._outage_monitor.mark_running(state.container_id)
-            if state.address and state.container_id:
+            # The address of a finished task may be its successor's by now.
+            if state.address and state.container_id and not state.is_finished:
                 await self._parts.network.adopt_addresses(task_id, state.address, state.address6)
         self._has_host_rebooted = False
         await self._parts.content_files.prune_other_tasks(frozenset(self.tasks.states))
@@ -942,26 +942,7 @@ class Agent:
             for state in states
             if (peer_state := self._state_for_peers(state)) is not None
         )
-        if self.assigned is self._published_assignment and serving == self._published_states:
-            return
-        self._published_assignment, self._published_states = self.assigned, serving
-        node = describe_node(self._settings.node_id, self._settings.node_name, machine())
-        facts = build_service_facts(
-            self.assigned, serving, self._settings.address, self._departed.values(), node
-        )
-        discovery = self._parts.discovery
-        preferences = list_zone_preferences(self.assigned)
-        for service in sorted(preferences ^ self._zone_preferences):
-            value = b"1" if service in preferences else None
-            discovery.publish_fact(preference_fact_name(service), value)
-        self._zone_preferences = preferences
-        for service in self._published_facts.keys() - facts.keys():
-            discovery.publish_service(service, None)
-            del self._published_facts[service]
-        for service, fact in facts.items():
-            if self._published_facts.get(service) != fact:
-                discovery.publish_service(service, fact)
-                self._published_facts[service] = fact
+        self._publisher.publish(self.assigned, states, serving, self._departed.values())
 
     def _state_for_peers(self, state: TaskState) -> TaskState | None:
         """Return a task as peers see it; None: it has no endpoint."""

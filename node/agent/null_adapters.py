@@ -7,7 +7,7 @@ no peers.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dray.addresses import HostPort
 from dray.model import (
@@ -22,6 +22,7 @@ from dray.model import (
     PublishMode,
     ServiceFacts,
     ServiceKey,
+    SlotKey,
     TaskAssignment,
     TaskTemplate,
     WitnessEvidence,
@@ -64,6 +65,12 @@ class SingleDockerNetwork:
 
     async def adopt_addresses(self, task_id: TaskId, address: str, address6: str) -> None:
         """Do nothing: Docker manages the addresses."""
+
+    def reserve_addresses(
+        self, members: Mapping[SlotKey, Sequence[TaskId]]
+    ) -> Mapping[SlotKey, str]:
+        """Return none: Docker manages the addresses."""
+        return {}
 
     async def release_addresses(self, task_id: TaskId) -> None:
         """Do nothing: Docker manages the addresses."""

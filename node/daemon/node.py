@@ -161,6 +161,7 @@ class Node:
             log=self.log,
             staying=HandoverPaths(self.settings.run_dir / "names", BRIDGE_PORTS_PATH),
             is_loaded=lambda: self.agent.has_adopted_containers and self.gossip.is_synchronized(),
+            members_file=self.host.disk.path / "set-members.json",
         )
 
     def _make_session(self) -> Session:

@@ -157,7 +157,7 @@ class _ServerProcess:
                 service_keys = (
                     key
                     for key in self._view_replica.services()
-                    if self._view_replica.endpoints(key)
+                    if any(view.endpoint.address for view in self._view_replica.endpoints(key))
                 )
                 send_handover(connection, bound, service_keys, self._client_addresses)
                 connection.setblocking(False)

@@ -26,16 +26,18 @@ from typing import Final
 from dray.addresses import HostPort
 from dray.clock import Clock, sleep_in_step
 from dray.daemon.log import Logger
-from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
+from dray.errors import DrayError, FailedPrecondition, InvalidRequest, Unavailable
 from dray.model import FactView, Fault, FaultKind, Member, ServiceKey
 from dray.node.dns.core.config import ServerConfig, ServerCounts
 from dray.node.dns.core.feed import DeltaEncoder, extract_zone_members
+from dray.node.dns.core.known_members import KnownMembers
 from dray.node.dns.core.zone import DnsClient
 from dray.node.dns.frames import Kind, encode_frame, read_frame
 from dray.node.dns.handover import HandoverPaths, PreviousServer, find_previous_server
 from dray.node.dns.sockets import BoundSockets, bind_sockets
 from dray.node.interfaces import ViewSource
-from dray.node.system.signals import wait_at_most
+from dray.node.system.files import read_file, write_file
+from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.system.systemd import wrap_in_systemd_scope
 from dray.utils.backoff import Backoff
 from dray.utils.polling import poll
@@ -49,6 +51,7 @@ MEMBER_SYNC_INTERVAL_S: Final = 1.0  # how old the names of nodes may be
 UPDATE_TIME_FRACTION_MAX: Final = 0.05
 UPDATE_DELAY_MAX_S: Final = 0.25  # the longest delay that this adds to an update
 SERVICES_PER_MESSAGE_MAX: Final = 16  # in one message: about 2 ms of the server's time
+STORE_INTERVAL_MIN_S: Final = 1.0  # between two writes of the members of sets
 CLIENTS_MAX: Final = 4_096  # addresses of the node's containers
 PENDING_EXPLAINS_MAX: Final = 64  # explanations that are waited for
 CONTROL_READ_BUFFER_BYTES: Final = 2**20
@@ -75,6 +78,7 @@ class NodeDns:
         resolv_conf: Path = RESOLV_CONF,
         staying: HandoverPaths | None = None,
         is_loaded: Callable[[], bool] = lambda: False,
+        members_file: Path | None = None,
     ) -> None:
         """Create the supervisor; `run` starts the server.
 
@@ -85,6 +89,7 @@ class NodeDns:
             resolv_conf: The host's resolv.conf; polled every few seconds.
             staying: Lets the server outlive `run` and the daemon; None: it exits with them.
             is_loaded: Whether gossip and the agent have loaded their state after a start.
+            members_file: Keeps the members of sets across restarts.
         """
         self._config = config
         self._view_source = source
@@ -93,6 +98,10 @@ class NodeDns:
         self._resolv_conf_path = resolv_conf
         self._handover_paths = staying
         self._is_loaded = is_loaded
+        self._members_file = members_file
+        self._known_members = KnownMembers()
+        self._member_services_changed = ChangeSignal()
+        self._services_sent = ChangeSignal()
         self._previous_server: PreviousServer | None = None
         self._handover_done = asyncio.Event()
         self._clients: dict[str, DnsClient] = {}
@@ -121,6 +130,11 @@ class NodeDns:
         self._clients = dict(clients)
         if self._server_writer is not None:
             self._server_writer.write(encode_frame(Kind.CLIENTS, self._clients))
+
+    def set_member_services(self, replicas: Mapping[ServiceKey, int]) -> None:
+        """Set the services whose members are remembered, with their numbers of replicas."""
+        if self._known_members.set_replicas(replicas):
+            self._member_services_changed.notify()
 
     async def wait_for_handover(self) -> None:
         """Wait until a previous daemon's server is replaced: it fails queries of new containers."""
@@ -171,6 +185,10 @@ class NodeDns:
         Raises:
             Unavailable: A listen address is in use, or the process cannot be started.
         """
+        if self._members_file is not None:
+            with contextlib.suppress(DrayError):
+                data = await asyncio.to_thread(read_file, self._members_file)
+                self._known_members.load(data or b"")
         bound = await self._inherit_or_bind_sockets()
         self._bound_sockets = bound
         backoff_s = RESTART_BACKOFF.first_s
@@ -251,14 +269,38 @@ class NodeDns:
         view = self._view_source.view()
         members = extract_zone_members(view)
         writer.write(encode_frame(Kind.MEMBERS, members))
-        sent = DeltaEncoder()
-        await self._send_services(writer, view, sorted(view.services()), sent)
+        sent = DeltaEncoder(self._known_members)
+        services = self._known_members.list_services().union(view.services())
+        await self._send_services(writer, view, sorted(services), sent)
         writer.write(encode_frame(Kind.CLIENTS, self._clients))
         writer.write(encode_frame(Kind.START))
         self._server_writer = writer
         async with asyncio.TaskGroup() as group:
             group.create_task(self._stream_service_updates(writer, view, sent))
             group.create_task(self._stream_member_updates(writer, members))
+            group.create_task(self._resend_member_services(writer, sent))
+            group.create_task(self._store_known_members())
+
+    async def _resend_member_services(
+        self, writer: asyncio.StreamWriter, sent: DeltaEncoder
+    ) -> None:
+        number = 0
+        while True:
+            number = await self._member_services_changed.wait(number)
+            for service in sorted(self._known_members.list_services()):
+                # Always the newest view: an older one would undo an update sent meanwhile.
+                await self._send_services(writer, self._view_source.view(), [service], sent)
+
+    async def _store_known_members(self) -> None:
+        number = stored_version = 0
+        while self._members_file is not None:
+            number = await self._services_sent.wait(number)
+            if (version := self._known_members.version) != stored_version:
+                with contextlib.suppress(DrayError):  # retried with the next update
+                    data = self._known_members.serialize()
+                    await asyncio.to_thread(write_file, self._members_file, data)
+                    stored_version = version
+                await self._clock.sleep(STORE_INTERVAL_MIN_S)
 
     async def _wait_until_caught_up(self, previous: PreviousServer) -> None:
         """Wait until gossip and the agent know as much as the old server, or until a timeout.
@@ -300,6 +342,7 @@ class NodeDns:
                 for service in services[at : at + SERVICES_PER_MESSAGE_MAX]
             ]
             writer.write(encode_frame(Kind.SERVICES, updates))
+            self._services_sent.notify()
             await writer.drain()
             await asyncio.sleep(0)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -29,6 +29,7 @@ from dray.model import (
     ProjectParts,
     PublishedPort,
     PublishMode,
+    SlotKey,
     TaskAssignment,
     TaskTemplate,
 )
@@ -436,6 +437,12 @@ class OverlayNetwork:
     async def adopt_addresses(self, task_id: TaskId, address: str, address6: str) -> None:
         """Take the addresses that a running container holds; see `NodeNetwork.adopt_addresses`."""
         await self._task_addresses.adopt(task_id, address)
+
+    def reserve_addresses(
+        self, members: Mapping[SlotKey, Sequence[TaskId]]
+    ) -> Mapping[SlotKey, str]:
+        """Reserve the addresses of members; see `NodeNetwork.reserve_addresses`."""
+        return self._task_addresses.reserve(members)
 
     async def release_addresses(self, task_id: TaskId) -> None:
         """Give a task's addresses back; see `NodeNetwork.release_addresses`."""

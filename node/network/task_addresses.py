@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -16,6 +16,7 @@ from dray.model import (
     PublishedPort,
     PublishMode,
     ServiceKey,
+    SlotKey,
     TaskAssignment,
     TaskTemplate,
 )
@@ -29,7 +30,12 @@ from dray.node.network.core.attachments import (
     release_address,
     serialize_attachments,
 )
-from dray.node.network.core.ipam import NoFreeAddress, allocate_address, gateway_address_of
+from dray.node.network.core.ipam import (
+    NoFreeAddress,
+    allocate_address,
+    gateway_address_of,
+    reserve_addresses,
+)
 from dray.node.network.core.table.isolation import build_task_firewall_info
 from dray.node.network.core.table.load_balancing import NFT_PROTOCOL_NAMES, NodePort
 from dray.node.network.linux.port_claims import PortClaim, PortClaims
@@ -73,6 +79,7 @@ class TaskAddressManager:
         self._render_resolv_conf = resolv_conf
         self._attachments: Attachments | None = None
         self._pending_adoptions: dict[TaskId, str] = {}  # before the node knew its subnet
+        self._members: Mapping[SlotKey, Sequence[TaskId]] = {}
         self._file_writer = CoalescingRunner(self._write_attachments_file, asyncio.Lock())
 
     @property
@@ -91,6 +98,16 @@ class TaskAddressManager:
         for task_id, address in self._pending_adoptions.items():
             attachments = adopt_address(attachments, task_id, address)
         self._attachments, self._pending_adoptions = attachments, {}
+        self.reserve(self._members)
+
+    def reserve(self, members: Mapping[SlotKey, Sequence[TaskId]]) -> Mapping[SlotKey, str]:
+        """Reserve the addresses of members; the next attachment or release stores them."""
+        self._members = members
+        if self._attachments is None or not members:
+            return {}
+        pool = reserve_addresses(self._attachments.address_pool, members, self._clock.unix_s())
+        self._attachments = replace(self._attachments, address_pool=pool)
+        return pool.reserved
 
     def reclaim_host_ports(self) -> None:
         """Claim the host-mode ports of all tasks, after a start of the daemon."""
@@ -114,7 +131,7 @@ class TaskAddressManager:
         """
         assert self._attachments is not None
         outcome = allocate_address(
-            self._attachments.address_pool, task.task_id, self._clock.unix_s()
+            self._attachments.address_pool, task.task_id, self._clock.unix_s(), task.slot
         )
         if isinstance(outcome, NoFreeAddress):
             return AttachRefused(outcome.message, retryable=outcome.retryable)

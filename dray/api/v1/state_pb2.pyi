@@ -1056,6 +1056,7 @@ class ProjectParts(_message.Message):
     CONTENTS_FIELD_NUMBER: _builtins.int
     SERVICE_ADDRESSES_FIELD_NUMBER: _builtins.int
     TRAFFIC_SHARES_FIELD_NUMBER: _builtins.int
+    MEMBER_SERVICES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     @_builtins.property
@@ -1086,6 +1087,10 @@ class ProjectParts(_message.Message):
     def traffic_shares(self) -> _containers.RepeatedCompositeFieldContainer[Global___TrafficShare]:
         """Shares of the traffic that revisions get during a canary update."""
 
+    @_builtins.property
+    def member_services(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberService]:
+        """The project's services whose replicas are members of a set, on whatever node."""
+
     def __init__(
         self,
         *,
@@ -1096,14 +1101,45 @@ class ProjectParts(_message.Message):
         contents: _abc.Iterable[Global___ContentRef] | None = ...,
         service_addresses: _abc.Iterable[Global___ServiceAddress] | None = ...,
         traffic_shares: _abc.Iterable[Global___TrafficShare] | None = ...,
+        member_services: _abc.Iterable[Global___MemberService] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "creatable_volumes", b"creatable_volumes", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "creatable_volumes", b"creatable_volumes", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ProjectParts: _TypeAlias = ProjectParts  # noqa: Y015
+
+@_typing.final
+class MemberService(_message.Message):
+    """A service whose replicas are members of a set, and keep their addresses."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    SET_NAME_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    """Name of the service."""
+    set_name: _builtins.str
+    """Name of the set, unique in the project."""
+    replicas: _builtins.int
+    """Number of its replicas, including stopped ones."""
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        set_name: _builtins.str = ...,
+        replicas: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["replicas", b"replicas", "service", b"service", "set_name", b"set_name"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MemberService: _TypeAlias = MemberService  # noqa: Y015
 
 @_typing.final
 class TrafficShare(_message.Message):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import functools
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -17,6 +17,7 @@ from dray.model import (
     Dependency,
     DependencyCondition,
     Health,
+    MemberService,
     MountKind,
     ProjectParts,
     ServiceKey,
@@ -52,6 +53,21 @@ class AssignedTasks:
     @functools.cached_property
     def _specs_by_revision(self) -> Mapping[_RevisionKey, TaskSpecEntry]:
         return {(entry.service, entry.service_revision): entry for entry in self.assignment.specs}
+
+    @functools.cached_property
+    def member_services(self) -> Mapping[ServiceKey, MemberService]:
+        """The services of its projects whose replicas are members of a set."""
+        return {
+            ServiceKey(parts.project, member.service): member
+            for parts in self.projects.values()
+            for member in parts.member_services
+        }
+
+    def list_set_services(self, service: ServiceKey) -> set[str]:
+        """Return the names of the services in a service's set; none if it has no set."""
+        own = self.member_services.get(service)
+        members = self.get_project_parts(service.project).member_services
+        return {member.service for member in members if own and member.set_name == own.set_name}
 
     def get_spec_entry(self, task: TaskAssignment) -> TaskSpecEntry:
         """Return the specification of a task's service revision."""
@@ -243,17 +259,22 @@ def describe_orphan_conflict(
 # ---- dependencies --------------------------------------------------------------------------------
 
 
-def drop_unrelated_jobs(
-    dependencies: Iterable[Dependency], task: TaskState, local: Mapping[ServiceKey, list[TaskState]]
+def select_dependencies(
+    dependencies: Iterable[Dependency],
+    task: TaskState,
+    local: Mapping[ServiceKey, list[TaskState]],
+    set_services: Collection[str] = (),
 ) -> list[Dependency]:
     """Return an attempt's dependencies, without jobs that were not assigned along with it.
 
     The leader assigns a task after its jobs have completed, or with them in a gang. Any other job
     belongs to a later update, which must not hold up a restart or a failover.
+
+    The same holds for the services of its set: once they need a quorum, none is healthy alone.
     """
 
-    def came_together(job: str) -> bool:
-        states = local.get(ServiceKey(task.slot.project, job), [])
+    def came_together(service: str) -> bool:
+        states = local.get(ServiceKey(task.slot.project, service), [])
         return all(
             state.attempt == 1 and state.state < AttemptState.RUNNING
             for state in (task, *states)
@@ -263,7 +284,10 @@ def drop_unrelated_jobs(
     return [
         dependency
         for dependency in dependencies
-        if dependency.condition is not DependencyCondition.COMPLETED
+        if (
+            dependency.condition is not DependencyCondition.COMPLETED
+            and dependency.service not in set_services
+        )
         or came_together(dependency.service)
     ]
 

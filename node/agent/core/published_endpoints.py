@@ -14,6 +14,7 @@ from dray.model import (
     AttemptState,
     Endpoint,
     EndpointPort,
+    Epoch,
     Health,
     NetworkMode,
     ProjectParts,
@@ -21,13 +22,15 @@ from dray.model import (
     ServiceFacts,
     ServiceKey,
     ServiceRevision,
+    SlotKey,
     TaskAssignment,
     TaskSpecEntry,
 )
-from dray.names import job_of_run
+from dray.names import TaskId, job_of_run
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import TaskState
+from dray.node.core.member_marks import is_member, make_member_alias, make_placeholder
 from dray.node.dns.core.hostnames import (
     HOSTNAME_NETWORK,
     TENANT_ALIAS,
@@ -59,6 +62,7 @@ def build_service_facts(
     node_address: str,
     departed: Iterable[AttemptSpec] = (),
     node: PlaceholderValues = _UNKNOWN_NODE,
+    member_addresses: Mapping[SlotKey, str] | None = None,
 ) -> Mapping[ServiceKey, ServiceFacts]:
     """Return what the node publishes, by service, for all services that it has a task of.
 
@@ -66,6 +70,7 @@ def build_service_facts(
         node_address: Address of containers with `network_mode: host`.
         departed: Tasks that are no longer assigned, and drain; peers keep their connections.
         node: The values of `.Node` in host names.
+        member_addresses: The addresses that members without a container will have.
     """
     by_id = {state.task_id: state for state in states}
     entries: dict[ServiceKey, TaskSpecEntry] = {}
@@ -93,6 +98,14 @@ def build_service_facts(
             entries.setdefault(
                 entry.service, TaskSpecEntry(entry.service, ServiceRevision(0), template)
             )
+    for task in sorted(assigned.assignment.tasks, key=lambda task: task.stop):
+        service = task.slot.service_key
+        if service in assigned.member_services and all(
+            endpoint.slot != task.slot for endpoint in endpoints[service]
+        ):
+            address = (member_addresses or {}).get(task.slot, "")
+            if placeholder := _build_placeholder(assigned, task, address, node):
+                endpoints[service].append(placeholder)
     return {
         service: ServiceFacts(
             entry.service_revision,
@@ -106,6 +119,28 @@ def build_service_facts(
         )
         for service, entry in entries.items()
     }
+
+
+def _build_placeholder(
+    assigned: AssignedTasks, task: TaskAssignment, address: str, node: PlaceholderValues
+) -> Endpoint | None:
+    entry, parts = assigned.get_spec_entry(task), assigned.get_project_parts(task.slot.project)
+    state = TaskState(task.task_id, task.slot, address=address)
+    endpoint = build_endpoint(task, entry, parts, state, "", node)
+    if task.stop:  # a successor on another node takes precedence
+        endpoint = replace(endpoint, epoch=Epoch(0, 0))
+    return make_placeholder(endpoint) if is_member(endpoint) else None
+
+
+def group_member_tasks(
+    assigned: AssignedTasks, states: Iterable[TaskState]
+) -> Mapping[SlotKey, list[TaskId]]:
+    """Return the node's tasks of each member, those that are to run first."""
+    tasks: dict[SlotKey, list[TaskId]] = {}
+    members = (state for state in states if state.slot.service_key in assigned.member_services)
+    for state in sorted(members, key=lambda state: not state.is_wanted):
+        tasks.setdefault(state.slot, []).append(state.task_id)
+    return tasks
 
 
 def list_zone_preferences(assigned: AssignedTasks) -> set[ServiceKey]:
@@ -231,6 +266,13 @@ def build_endpoint(
         aliases.add((HOSTNAME_NETWORK, hostname))
     if entry.confinement is not None:
         aliases.add(TENANT_ALIAS)
+    # A sleeping container does not respond to its neighbours' ARP requests, so it needs the VIP.
+    if template.network_mode is NetworkMode.CLUSTER and not entry.sleeps:
+        aliases.update(
+            make_member_alias(is_only_replica=member.replicas == 1)
+            for member in parts.member_services
+            if member.service == task.slot.service
+        )
     is_host = template.network_mode is NetworkMode.HOST
     return Endpoint(
         task.slot,

@@ -429,6 +429,11 @@ class TaskStepExecutor:
         network = resolve_non_cluster_network(work, shared)
         if network is not None:
             return TaskNetworkAttachment(network)
+        slot = work.task.slot
+        if any(member.service == slot.service for member in work.project_parts.member_services):
+            for other in self._context.list_slot_tasks(slot):
+                if other.is_finished:  # its cleanup, which frees the address too, may come later
+                    await self._network.release_addresses(other.task_id)
         return await self._network.attach(
             work.task, work.spec_entry.template, work.project_parts, work.spec_entry.ports
         )

@@ -9,7 +9,7 @@ the server decode and sort them all again: ten times the work while queries wait
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dray.model import (
     EndpointView,
@@ -23,6 +23,9 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 
+if TYPE_CHECKING:  # the server process does not need it
+    from dray.node.dns.core.known_members import KnownMembers
+
 ServiceUpdate = tuple[ServiceKey, ServiceFacts | None, list[int | EndpointView]]
 """(service, its own addresses or None if it is unpublished, endpoints).
 
@@ -35,7 +38,8 @@ _NO_REVISION: Final = ServiceRevision(0)  # the zone does not use revisions
 class DeltaEncoder:
     """The delta encoder: remembers the endpoints that were sent to one server process."""
 
-    def __init__(self) -> None:
+    def __init__(self, known_members: KnownMembers | None = None) -> None:
+        self._known_members = known_members
         self._endpoints: dict[ServiceKey, tuple[EndpointView, ...]] = {}
 
     def sent_services(self) -> frozenset[ServiceKey]:
@@ -47,7 +51,9 @@ class DeltaEncoder:
 
         The process has to get every update, in the order of these calls.
         """
-        facts = view.service(service)
+        facts, current = view.service(service), view.endpoints(service)
+        if self._known_members is not None:
+            facts, current = self._known_members.complete(service, facts, current)
         if facts is None:
             self._endpoints.pop(service, None)
             return service, None, []
@@ -56,7 +62,7 @@ class DeltaEncoder:
             _endpoint_key(endpoint_view): position
             for position, endpoint_view in enumerate(previous)
         }
-        current = self._endpoints[service] = view.endpoints(service)
+        self._endpoints[service] = current
         endpoints: list[int | EndpointView] = []
         for endpoint_view in current:
             index = indexes.get(_endpoint_key(endpoint_view))

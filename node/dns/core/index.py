@@ -7,11 +7,12 @@ cached responses to invalidate.
 from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
 from dray.model import EndpointView, FactView, ServiceKey
 from dray.names import dns_label, is_project_name
+from dray.node.core.member_marks import is_placeholder, restore_address
 from dray.node.dns.core.hostnames import HOSTNAME_NETWORK, TENANT_ALIAS, read_hostname
 from dray.node.dns.core.names import service_short_names
 
@@ -56,6 +57,7 @@ class ServiceEntry:
         static_addresses: Further addresses of its own, as (network, address).
         container_names: The tagged host names and stems of its containers.
         is_confined: It belongs to a tenant's project.
+        placeholders: Members without a container, with their addresses; not in `endpoints`.
     """
 
     key: ServiceKey
@@ -67,6 +69,7 @@ class ServiceEntry:
     static_addresses: tuple[tuple[str, str], ...] = ()
     container_names: frozenset[str] = frozenset()
     is_confined: bool = False
+    placeholders: tuple[EndpointView, ...] = ()
 
     def names_and_aliases(self) -> frozenset[str]:
         """Return its names and aliases within its project."""
@@ -83,7 +86,7 @@ class ServiceEntry:
         if self.vip:
             yield self.vip
         yield from (address for _, address in self.static_addresses)
-        for view in self.endpoints:
+        for view in self.endpoints + self.placeholders:
             yield from filter(None, (view.endpoint.address, view.endpoint.address6))
 
     def lookup_keys(self) -> Iterator[str]:
@@ -118,9 +121,16 @@ def build_service_entry(view: FactView, service: ServiceKey) -> ServiceEntry | N
     markers = {alias for alias in aliases if alias[0] == HOSTNAME_NETWORK}
     stems = (dns_label(service.service), f"{service.project}-{service.service.lower()}")
     container_names = set(map(tag_stem, stems))
+    placeholders: tuple[EndpointView, ...] = ()
     if markers - {TENANT_ALIAS}:
         hostnames = (read_hostname(endpoint_view.endpoint) for endpoint_view in endpoints)
         container_names.update(map(tag_hostname, filter(None, hostnames)))
+        placeholders = tuple(
+            replace(known, endpoint=restore_address(known.endpoint))
+            for known in endpoints
+            if is_placeholder(known.endpoint)
+        )
+        endpoints = tuple(known for known in endpoints if not is_placeholder(known.endpoint))
     return ServiceEntry(
         service,
         facts.vip,
@@ -131,6 +141,7 @@ def build_service_entry(view: FactView, service: ServiceKey) -> ServiceEntry | N
         facts.static,
         frozenset(container_names),
         is_confined=TENANT_ALIAS in markers,
+        placeholders=placeholders,
     )
 
 

@@ -8,6 +8,8 @@
 - `tasks.` before a service name resolves to all served endpoints. A slot number resolves to that
   replica even before it is ready, because members of a clustered service discover each other
   first; but not on a dead node while other replicas are served.
+- The names of a set's member always resolve to its own address, also without a container and on a
+  dead node. If it is its service's only replica, so do the service's name and aliases.
 - In a canary update, each revision's addresses come first in proportion to its traffic share. For
   the host itself, whose proxies pick an address at random, addresses are repeated instead.
 - An alias (`aliases`, `container_name`) is another name of a service in its project, for clients
@@ -38,6 +40,7 @@ from typing import Final, TypeAlias
 
 from dray.model import EndpointView, FactView, Member, MemberState, ServiceKey
 from dray.names import NodeId, dns_label
+from dray.node.core.member_marks import is_member, owns_service_name
 from dray.node.core.usable_endpoints import (
     EndpointSelection,
     EndpointStatus,
@@ -457,7 +460,11 @@ class Zone:
                 match
                 for entry in (_drop_other_tenants(entries, asker) if may_shadow else entries)
                 if _is_service_visible(entry, asker)
-                and (match := _match_containers(entry, entry.endpoints, number or text, asker))
+                and (
+                    match := _match_containers(
+                        entry, entry.endpoints + entry.placeholders, number or text, asker
+                    )
+                )
             ]
             if matches:
                 return _build_containers_result(matches, asker, keys)
@@ -508,7 +515,7 @@ class Zone:
             if is_own and _is_service_visible(entry, asker):
                 names.append(service_fqdn(project, service))
             selection = (
-                _select_endpoints(entry, entry.endpoints, asker)
+                _select_endpoints(entry, entry.endpoints + entry.placeholders, asker)
                 if _is_service_visible(entry, asker)
                 else None
             )
@@ -617,20 +624,21 @@ def _select_endpoints(
 
 
 def _endpoints_for_name(
-    entry: ServiceEntry, text: str, asker: DnsClient
+    entry: ServiceEntry, text: str, asker: DnsClient, *, has_placeholders: bool = False
 ) -> tuple[EndpointView, ...]:
     """Return the endpoints that a name of a service stands for; those of an alias that have it."""
+    views = entry.endpoints + entry.placeholders if has_placeholders else entry.endpoints
     if text in entry.short_names or text not in entry.names_and_aliases():
-        return entry.endpoints
+        return views
     named = tuple(
         view
-        for view in entry.endpoints
+        for view in views
         if any(
             alias.lower() == text and (asker.networks is None or network in asker.networks)
             for network, alias in view.endpoint.aliases
         )
     )
-    return named or entry.endpoints  # on these networks it is no alias, but Swarm's name
+    return named or views  # on these networks it is no alias, but Swarm's name
 
 
 def _endpoint_addresses(views: Iterable[EndpointView], asker: DnsClient) -> list[str]:
@@ -638,19 +646,22 @@ def _endpoint_addresses(views: Iterable[EndpointView], asker: DnsClient) -> list
     return [address for pair in pairs for address in pair if address]
 
 
+def _match_service(entry: ServiceEntry, text: str, asker: DnsClient) -> ServiceMatch:
+    views = _endpoints_for_name(entry, text, asker, has_placeholders=True)
+    selection = _select_endpoints(entry, views, asker)
+    if selection.used and all(owns_service_name(view.endpoint) for view in selection.used):
+        return ServiceMatch(entry.key, "", selection)
+    if entry.placeholders:
+        selection = _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
+    return ServiceMatch(entry.key, entry.vip, prefer_own_zone(selection))
+
+
 def _build_service_result(
     entries: list[ServiceEntry], text: str, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
-    matches = [
-        ServiceMatch(
-            entry.key,
-            entry.vip,
-            prefer_own_zone(
-                _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
-            ),
-        )
-        for entry in entries
-    ]
+    # Of the members that share an alias, those without a container are a last resort.
+    running = [entry for entry in entries if entry.endpoints or not entry.placeholders]
+    matches = [_match_service(entry, text, asker) for entry in running or entries]
     addresses: list[str] = []
     for match in matches:
         if match.vip:
@@ -687,7 +698,9 @@ def _build_slot_result(
     entries: list[ServiceEntry], text: str, slot: int, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
     matches = (
-        _match_containers(entry, _endpoints_for_name(entry, text, asker), slot, asker)
+        _match_containers(
+            entry, _endpoints_for_name(entry, text, asker, has_placeholders=True), slot, asker
+        )
         for entry in entries
     )
     return _build_containers_result([match for match in matches if match], asker, keys)
@@ -724,6 +737,7 @@ def _drop_if_node_lost(
     """Return what is served of a slot: nothing on a dead node while others are served."""
     is_lost = (
         bool(slot_selection.used)
+        and not is_member(slot_selection.used[0].endpoint)
         and classify_endpoint(slot_selection.used[0])[0] is EndpointStatus.ON_DEAD_NODE
     )
     if (

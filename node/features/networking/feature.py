@@ -203,6 +203,8 @@ async def _sync_dns_clients(node: Node) -> None:
         }
         if assigned is not None and (assigned is not sent[0] or addresses != sent[1]):
             node.dns.set_clients(list_dns_clients(assigned, states.values()))
+            members = assigned.member_services
+            node.dns.set_member_services({key: member.replicas for key, member in members.items()})
             sent = (assigned, addresses)
         await node.clock.sleep(DNS_CLIENTS_DEBOUNCE_S)
 

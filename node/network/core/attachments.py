@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, Final
 
-from dray.model import ServiceKey
+from dray.model import ServiceKey, SlotKey
 from dray.names import TaskId
 from dray.node.network.core.ipam import (
     AddressPool,
@@ -105,6 +105,10 @@ def serialize_attachments(attachments: Attachments) -> bytes:
         "held": dict(pool.addresses_by_task),
         "resting": dict(pool.quarantined_since_unix_s),
         "last": pool.last_allocated_address,
+        "reserved": [
+            [slot.project, slot.service, slot.slot, address]
+            for slot, address in pool.reserved.items()
+        ],
         "tasks": tasks,
     }
     return json.dumps(content, sort_keys=True, indent=1).encode()
@@ -129,6 +133,10 @@ def parse_attachments(data: bytes | None, subnet: str) -> Attachments:
             addresses_by_task={TaskId(str(k)): str(v) for k, v in content["held"].items()},
             quarantined_since_unix_s={str(k): float(v) for k, v in content["resting"].items()},
             last_allocated_address=str(content["last"]),
+            reserved={
+                SlotKey(str(project), str(service), int(slot)): str(address)
+                for project, service, slot, address in content.get("reserved", ())
+            },
         )
         tasks = {TaskId(str(k)): _parse_task(v) for k, v in content["tasks"].items()}
     except (ValueError, KeyError, TypeError, AttributeError):

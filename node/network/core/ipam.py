@@ -4,6 +4,9 @@ Each node has its own subnet, so nodes cannot collide. The first address is the 
 released address is quarantined for `QUARANTINE_S`, because clients may have cached it, or only for
 `QUARANTINE_MIN_S` if no other address is left.
 
+The address of a set's member is reserved for the later tasks of its slot. Another task gets it only
+if there is no other, beginning with the member that has been away longest.
+
 `AddressPool` is immutable: each function returns a new one.
 """
 
@@ -13,16 +16,19 @@ import contextlib
 import functools
 import hashlib
 import ipaddress
-from collections.abc import Mapping
+import math
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final, TypeAlias
 
 from dray.errors import InvalidRequest
+from dray.model import SlotKey
 from dray.names import TaskId
 
 QUARANTINE_S: Final = 120.0  # for which resolvers and connection pools may cache an address
 QUARANTINE_MIN_S: Final = 5.0  # gossip and dray's DNS forget it within two seconds
+ABSENT_RESERVATIONS_MAX: Final = 128  # of members without a task on the node
 PREFIX_LENGTH_MIN: Final = 16  # of a node's subnet; 65,533 addresses
 PREFIX_LENGTH_MAX: Final = 29  # five addresses
 SEARCHED_ADDRESSES_MAX: Final = 2**16  # addresses; the rest of a larger IPv6 subnet is not used
@@ -43,6 +49,7 @@ class AddressPool:
             seconds.
         last_allocated_address: The address that was allocated last, where the search continues;
             empty: none yet.
+        reserved: The address of each member, least recently used first.
     """
 
     subnet: str
@@ -51,6 +58,7 @@ class AddressPool:
         default_factory=lambda: MappingProxyType({})
     )
     last_allocated_address: str = ""
+    reserved: Mapping[SlotKey, str] = field(default_factory=lambda: MappingProxyType({}))
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,13 +106,18 @@ def gateway_address_of(subnet: str) -> str:
 
 
 def allocate_address(
-    pool: AddressPool, task_id: TaskId, now_unix_s: float
+    pool: AddressPool, task_id: TaskId, now_unix_s: float, slot: SlotKey | None = None
 ) -> AddressAllocation | NoFreeAddress:
     """Return an address for a task; it keeps one that it has."""
     if held := pool.addresses_by_task.get(task_id):
         return AddressAllocation(pool, held)
+    address = pool.reserved.get(slot) if slot else None
+    if address and address not in pool.addresses_by_task.values():
+        return _assign_address(pool, task_id, address)
     address = _next_free_address(pool, now_unix_s) or _oldest_reusable_address(pool, now_unix_s)
     if address is not None:
+        reserved = _without_reservation(pool, address)
+        pool = replace(pool, reserved=reserved, last_allocated_address=address)
         return _assign_address(pool, task_id, address)
     oldest_s = min(pool.quarantined_since_unix_s.values(), default=None)
     if oldest_s is None:
@@ -121,6 +134,24 @@ def allocate_address(
     )
 
 
+def reserve_addresses(
+    pool: AddressPool, members: Mapping[SlotKey, Sequence[TaskId]], now_unix_s: float
+) -> AddressPool:
+    """Return the pool with a reservation for each member, as far as addresses are free."""
+    absent = [item for item in pool.reserved.items() if item[0] not in members]
+    reserved = dict(absent[-ABSENT_RESERVATIONS_MAX:])
+    for slot, task_ids in members.items():
+        held = filter(None, map(pool.addresses_by_task.get, task_ids))
+        if address := next(held, None) or pool.reserved.get(slot):
+            reserved[slot] = address
+        elif address := _next_free_address(pool, now_unix_s):
+            reserved[slot] = address
+            pool = replace(
+                pool, reserved={**pool.reserved, slot: address}, last_allocated_address=address
+            )
+    return replace(pool, reserved=reserved)
+
+
 def adopt_container_address(pool: AddressPool, task_id: TaskId, address: str) -> AddressPool:
     """Return the pool with a task holding the address of its running container.
 
@@ -135,6 +166,7 @@ def adopt_container_address(pool: AddressPool, task_id: TaskId, address: str) ->
         pool,
         addresses_by_task=held,
         quarantined_since_unix_s=_without_address(pool.quarantined_since_unix_s, address),
+        reserved=_without_reservation(pool, address),
     )
 
 
@@ -152,13 +184,7 @@ def _assign_address(pool: AddressPool, task_id: TaskId, address: str) -> Address
     held = {**pool.addresses_by_task, task_id: address}
     quarantined = _without_address(pool.quarantined_since_unix_s, address)
     return AddressAllocation(
-        replace(
-            pool,
-            addresses_by_task=held,
-            quarantined_since_unix_s=quarantined,
-            last_allocated_address=address,
-        ),
-        address,
+        replace(pool, addresses_by_task=held, quarantined_since_unix_s=quarantined), address
     )
 
 
@@ -172,7 +198,7 @@ def _next_free_address(pool: AddressPool, now_unix_s: float) -> str | None:
         for address, at_s in pool.quarantined_since_unix_s.items()
         if abs(now_unix_s - at_s) < QUARANTINE_S
     )
-    taken = {*pool.addresses_by_task.values(), *quarantined}
+    taken = {*pool.addresses_by_task.values(), *pool.reserved.values(), *quarantined}
     # Neither the network's own address, the gateway's nor the broadcast address.
     count = min(network.num_addresses, SEARCHED_ADDRESSES_MAX) - 3
     start = (
@@ -188,12 +214,25 @@ def _next_free_address(pool: AddressPool, now_unix_s: float) -> str | None:
 
 
 def _oldest_reusable_address(pool: AddressPool, now_unix_s: float) -> str | None:
+    """Return the address that was released first, or else the oldest unused reservation."""
+    reserved = set(pool.reserved.values())
     ready = [
         (since_s, address)
         for address, since_s in pool.quarantined_since_unix_s.items()
-        if since_s + QUARANTINE_MIN_S <= now_unix_s
+        if since_s + QUARANTINE_MIN_S <= now_unix_s and address not in reserved
     ]
-    return min(ready)[1] if ready else None
+    unused = (
+        address
+        for address in pool.reserved.values()
+        if address not in pool.addresses_by_task.values()
+        and abs(now_unix_s - pool.quarantined_since_unix_s.get(address, math.inf))
+        >= QUARANTINE_MIN_S
+    )
+    return min(ready)[1] if ready else next(unused, None)
+
+
+def _without_reservation(pool: AddressPool, address: str) -> Mapping[SlotKey, str]:
+    return {slot: other for slot, other in pool.reserved.items() if other != address}
 
 
 def _is_allocatable(pool: AddressPool, address: str) -> bool:

@@ -9,6 +9,7 @@ to tasks of the older one as well.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -18,6 +19,7 @@ from dray.model import (
     Assignment,
     ContentKind,
     ContentRef,
+    MemberService,
     MountKind,
     NetworkSpec,
     ProjectParts,
@@ -30,6 +32,7 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.records import ProjectRecord
@@ -150,6 +153,15 @@ def _project_parts(
         _content_refs(project, records),
         addresses,
         shares,
+        _list_member_services(snapshot, name),
+    )
+
+
+def _list_member_services(snapshot: Snapshot, project: str) -> tuple[MemberService, ...]:
+    return tuple(
+        MemberService(service, member_set.name, replicas)
+        for member_set in list_sets(snapshot, project)
+        for service, replicas in Counter(slot.service for slot in member_set.members).items()
     )
 
 

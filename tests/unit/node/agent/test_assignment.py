@@ -36,8 +36,8 @@ from dray.node.agent.core.assignment import (
     RejectionKind,
     describe_orphan_conflict,
     diff_assignment,
-    drop_unrelated_jobs,
     find_unmet_dependency,
+    select_dependencies,
     validate_assignment,
 )
 from dray.node.agent.core.task import TaskState
@@ -230,7 +230,7 @@ def test_the_migration_of_a_later_update_holds_up_no_start(attempt, job_state, w
     job, db = Dependency("migrate", DependencyCondition.COMPLETED), Dependency("db")
     task = a_state(1, AttemptState.PENDING, attempt=attempt)
     local = {ServiceKey("shop", "migrate"): [a_state(2, job_state)]}
-    assert drop_unrelated_jobs([db, job], task, local) == ([db, job] if waits else [db])
+    assert select_dependencies([db, job], task, local) == ([db, job] if waits else [db])
 
 
 @pytest.mark.parametrize(
