@@ -40,6 +40,7 @@ from dray.node.network.core.table.load_balancing import (
     ingress_mode_ports,
     service_match_entries,
 )
+from dray.node.network.core.table.moved_members import MovedMembers
 from dray.node.network.core.table.state import NftEntries, NftEntry, NftTableState
 from dray.node.network.linux.bridge_ports import HairpinModeTracker
 from dray.node.network.linux.firewall import Firewall
@@ -50,6 +51,7 @@ from dray.node.network.linux.port_claims import PortClaim, PortClaims
 CONNTRACK_TIME_SHARE_MAX: Final = 0.02
 CONNTRACK_DELAY_MAX_S: Final = 1.0
 _PEERS_OWNER: Final = "peers"
+_MOVED_OWNER: Final = "moved"
 _WATCHED_OWNER: Final = "watched"
 _PREVIOUS_TABLE_OWNER: Final = "~previous"  # sorts after all other owners, which are served first
 
@@ -63,8 +65,10 @@ class LoadBalancerTable:
         firewall: Firewall,
         claims: PortClaims,
         clock: Clock | None = None,
+        moved_members: MovedMembers | None = None,
     ) -> None:
         """Start without services and tasks; nothing is written."""
+        self.moved_members = moved_members or MovedMembers()
         self._firewall = firewall
         self._port_claims = claims
         self._clock = clock or SystemClock()
@@ -90,6 +94,7 @@ class LoadBalancerTable:
         self._conntrack_error = ""
         self._port_errors_by_service: dict[ServiceKey, tuple[PortRefusal, ...]] = {}
         self._port_digests: dict[ServiceKey, bytes] = {}
+        self._changed_services.update(self.moved_members.services.values())
         self.configure(config)
 
     def configure(self, config: NetworkConfig) -> None:
@@ -133,6 +138,7 @@ class LoadBalancerTable:
         self._addresses_to_flush |= frozenset(inside) - served
         self._previous_table = None
         self._table.set_owner_entries(_PREVIOUS_TABLE_OWNER, {})
+        self._changed_services.update(self.moved_members.services.values())
         self._changed_services |= set(self._flow_addresses_by_service) | set(
             self._view.services() if self._view else ()
         )
@@ -167,6 +173,8 @@ class LoadBalancerTable:
                 self._drop_previous_backends(lambda address: address == old.firewall_info.address)
         else:
             self._tasks[task_id] = task
+            if self.moved_members.services.get(task.firewall_info.address) != task.service:
+                self.moved_members.forget(task.firewall_info.address)
             self._table.set_owner_entries(
                 owner, build_isolation_entries(task.firewall_info, self._table)
             )
@@ -337,6 +345,7 @@ class LoadBalancerTable:
         while self._services_that_lost_ports:
             services, self._services_that_lost_ports = self._services_that_lost_ports, set()
             self._recompute_services(view, services)
+        self._table.set_owner_entries(_MOVED_OWNER, self.moved_members.build_entries())
 
     def _recompute_services(self, view: FactView, keys: Iterable[ServiceKey]) -> None:
         for key in sorted(keys):
@@ -372,6 +381,8 @@ class LoadBalancerTable:
             f"members {name}",
             build_network_membership_entries(facts, views, self._local_networks, layout),
         )
+        if views or self._previous_table is None:
+            self.moved_members.update(key, views, self._local_networks)
         host_ports = self._ready_host_ports(key, views)
         self._table.set_owner_entries(f"host {name}", build_host_port_entries(host_ports))
         self._track_conntrack_changes(

@@ -56,6 +56,7 @@ from dray.node.network.core.observed import (
 )
 from dray.node.network.core.plan import (
     RepairPlan,
+    build_address_layout,
     desired_docker_network,
     plan_network_repairs,
     plan_peer_changes,
@@ -80,6 +81,7 @@ from dray.node.network.linux.container_sockets import (
 from dray.node.network.linux.kernel import add_tunnel_to_trusted_zone
 from dray.node.network.linux.kernel_events import NetworkWatcher
 from dray.node.network.linux.port_claims import PortClaims
+from dray.node.network.moved_routes import MovedMemberRoutes
 from dray.node.network.peer_paths import PeerPathMonitor
 from dray.node.network.table_writer import TableWriter
 from dray.node.network.task_addresses import ResolvConfRenderer, TaskAddressManager
@@ -125,8 +127,15 @@ class OverlayNetwork:
         self._port_claims = PortClaims()
         self._ipv6 = NodeIpv6(run_dir or directory, self._port_claims)
         self._ipv6_connector = ContainerConnector(self._ipv6.router, self._faults)
+        self._moved_routes = MovedMemberRoutes((run_dir or directory) / "moved-members.json")
         self._table_writer = TableWriter(
-            self._port_claims, self._table_worker, self._faults, clock, handover_max_s, self._ipv6
+            self._port_claims,
+            self._table_worker,
+            self._faults,
+            clock,
+            handover_max_s,
+            self._ipv6,
+            self._moved_routes,
         )
         self.port_reporter = self._table_writer.port_reporter
         self._task_addresses = TaskAddressManager(
@@ -177,8 +186,10 @@ class OverlayNetwork:
         else:
             await self._host_worker.run(detach_legacy_bpf)
             existing = await self._table_writer.list_existing_table()
+            layout = build_address_layout(config)
+            moved = await self._table_worker.run(self._moved_routes.load, layout)
             self._task_addresses.reclaim_host_ports()
-            await self._table_writer.start(config, self._task_addresses.tasks, existing)
+            await self._table_writer.start(config, self._task_addresses.tasks, existing, moved)
         self._config = config
 
     async def _try_apply_peer_changes(self, before: NetworkConfig, config: NetworkConfig) -> bool:

@@ -18,11 +18,14 @@ from dray.names import TaskId
 from dray.node.interfaces import Discovery, NetworkConfig, NetworkPeer
 from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.attachments import AttachedTask
+from dray.node.network.core.plan import build_address_layout
 from dray.node.network.core.table.handover import TableHandover
+from dray.node.network.core.table.moved_members import MovedMembers
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.ipv6.node_ipv6 import NodeIpv6
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaims
+from dray.node.network.moved_routes import MovedMemberRoutes
 from dray.node.network.port_reports import PortReporter
 from dray.node.network.worker import CoalescingRunner, SerialThreadWorker
 
@@ -45,6 +48,7 @@ class TableWriter:
         clock: Clock,
         handover_s: float,
         ipv6: NodeIpv6 | None = None,
+        moved_routes: MovedMemberRoutes | None = None,
     ) -> None:
         """Write nothing yet.
 
@@ -54,8 +58,11 @@ class TableWriter:
             faults: Gets those of the source "table".
             handover_s: How long at most an earlier daemon's table is served as well.
             ipv6: Follows each write.
+            moved_routes: Does so too.
         """
         self._ipv6 = ipv6
+        self._moved_routes = moved_routes
+        self._route_problems: tuple[str, ...] = ()
         self.port_reporter = PortReporter(claims, clock)
         self._port_claims = claims
         self._worker = worker
@@ -87,7 +94,11 @@ class TableWriter:
         return await self._worker.run(self._firewall.list_table)
 
     async def start(
-        self, config: NetworkConfig, tasks: Mapping[TaskId, AttachedTask], existing: str
+        self,
+        config: NetworkConfig,
+        tasks: Mapping[TaskId, AttachedTask],
+        existing: str,
+        moved: MovedMembers | None = None,
     ) -> None:
         """Load this node's tasks; keep the previous table's entries until the handover ends.
 
@@ -95,7 +106,7 @@ class TableWriter:
         """
         self._config = config
         balancer = self._balancer = LoadBalancerTable(
-            config, self._firewall, self._port_claims, self._clock
+            config, self._firewall, self._port_claims, self._clock, moved
         )
         for task_id, task in tasks.items():
             balancer.set_task(task_id, task)
@@ -220,6 +231,9 @@ class TableWriter:
             while self._pending_changes:
                 self._pending_changes.popleft()(balancer)
             balancer.write_changes()
+            if self._moved_routes is not None and self._config is not None:
+                layout = build_address_layout(self._config)
+                self._route_problems = self._moved_routes.sync(balancer.moved_members, layout)
             if self._ipv6 is None or self._config is None:
                 return (), balancer.list_service_ports({})
             problems = self._ipv6.sync(self._config, balancer, self._firewall.nft_client)
@@ -230,7 +244,7 @@ class TableWriter:
         except DrayError as error:
             self._faults.replace_faults("table", (str(error),))
             raise
-        self._faults.replace_faults("table", balancer.problems())
+        self._faults.replace_faults("table", balancer.problems() + self._route_problems)
         self._faults.replace_faults("ipv6", ipv6_problems)
         self.port_reporter.record_write(ports)
 

@@ -23,6 +23,7 @@ from dray.model import (
     PublishMode,
     ServiceFacts,
 )
+from dray.node.core.member_marks import is_member, restore_address
 from dray.node.core.usable_endpoints import (
     EndpointStatus,
     classify_endpoint,
@@ -35,6 +36,7 @@ from dray.node.network.core.ipam import derive_proxy_target
 from dray.node.network.core.table.ruleset import (
     AFFINITY_BUCKETS,
     BACKENDS_MAX,
+    SET_MEMBERS_SET,
     STATIC_ADDRESSES_SET,
     AddressLayout,
     backend_map_name,
@@ -103,9 +105,9 @@ def build_service_entries(
     targets = _assign_affinity_buckets(arrangement, shares) if facts.affinity else arrangement
     entries: dict[NftEntry, str] = {}
     if facts.vip and ":" not in facts.vip:
-        entries |= _build_dnat_entries("vip", facts.vip, targets, facts.affinity)
+        entries |= build_dnat_entries("vip", facts.vip, targets, facts.affinity)
     for _, address in facts.static:
-        entries |= _build_dnat_entries("vip", address, targets, facts.affinity)
+        entries |= build_dnat_entries("vip", address, targets, facts.affinity)
     cluster_backends = tuple(filter(layout.is_cluster_address, arrangement))
     port_backends = (
         _assign_affinity_buckets(cluster_backends, shares) if facts.affinity else cluster_backends
@@ -171,12 +173,14 @@ def build_network_membership_entries(
         if network in networks:
             entries[NftEntry(network_set_name(network), address)] = ""
     for view in views:
-        endpoint = view.endpoint
+        endpoint = restore_address(view.endpoint)  # so that peers accept a member's first packet
         if not endpoint.address or view.member_state is MemberState.LEFT:
             continue
         is_inside = layout.is_cluster_address(endpoint.address)
         if is_inside:
             entries[NftEntry("known", endpoint.address)] = ""
+        if is_member(endpoint) and layout.is_local_address(endpoint.address):
+            entries[NftEntry(SET_MEMBERS_SET, endpoint.address)] = ""
         for network in endpoint.networks:
             if network in networks:
                 if is_inside:
@@ -275,7 +279,7 @@ def _build_port_entries(
     protocol: str, host_ip: str, number: int, targets: Sequence[str], *, is_sticky: bool
 ) -> dict[NftEntry, str]:
     family, key = _port_key(protocol, host_ip, number)
-    return _build_dnat_entries(family, key, targets, is_sticky)
+    return build_dnat_entries(family, key, targets, is_sticky)
 
 
 def _port_key(protocol: str, host_ip: str, number: int) -> tuple[str, str]:
@@ -286,9 +290,10 @@ def _port_key(protocol: str, host_ip: str, number: int) -> tuple[str, str]:
     return "pub", f"{protocol} . {number}"
 
 
-def _build_dnat_entries(
+def build_dnat_entries(
     family: str, key: str, targets: Sequence[str], is_sticky: bool
 ) -> dict[NftEntry, str]:
+    """Return the entries that balance a key of a family over its targets."""
     if not targets:
         return {}
     picker_chain = picker_chain_name(family, len(targets), is_sticky=is_sticky)

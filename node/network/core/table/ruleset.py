@@ -13,7 +13,7 @@ services, no packet mark is used, and one changed endpoint is one changed elemen
 A container's packets to a VIP are translated only if it shares a network with the service, and are
 rejected otherwise. Rejecting them after translation would fail between containers on one node,
 because the kernel's reset would not be translated back. A static address from a Compose file is one
-more key of the `vip` family.
+more key of the `vip` family, and so is the former address of a member (`moved_members.py`).
 
 **Filtering** is done on the destination node, before Docker's rules (priority -5 and 0): the
 destination address selects a chain with the address sets of its Compose networks. For Docker's
@@ -35,6 +35,7 @@ NFT_TABLE_NAME: Final = "dray"
 BRIDGE_NAME: Final = "dray0"
 TUNNEL_NAME: Final = "dray-vx"
 STATIC_ADDRESSES_SET: Final = "statics"  # the set of services' addresses from Compose files
+SET_MEMBERS_SET: Final = "members"  # this node's containers that are members of a set
 CONNECTION_SEEN_SET: Final = "arrived"
 BASE_CHAINS: Final = frozenset(
     {
@@ -128,7 +129,7 @@ def base_table_commands(layout: AddressLayout) -> list[str]:
 
 
 def _set_declarations() -> list[str]:
-    addresses = ("peers", "gateways", "known", "egress", STATIC_ADDRESSES_SET)
+    addresses = ("peers", "gateways", "known", "egress", STATIC_ADDRESSES_SET, SET_MEMBERS_SET)
     return [
         *(f"set {name} {{ type ipv4_addr; }}" for name in addresses),
         # For scale to zero: `watched` has containers that may sleep, `held` those that accept no
@@ -169,7 +170,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         # A peer, also for its published ports.
         f'iifname "{TUNNEL_NAME}" ip saddr @gateways accept',
         f"ip saddr {layout.range_cidr} ip daddr vmap @locals",
-        "drop",
+        "goto refuse",  # such as the address of a stopped member
         "}",
         "chain outbound {",
         "ip saddr . ether saddr != @sources drop",
@@ -193,6 +194,7 @@ def _filter_chains(layout: AddressLayout) -> list[str]:
         "}",
         "chain input {",
         "type filter hook input priority -5; policy accept;",
+        f"{_former_address_match(layout)} goto deny",
         *(
             f'iifname {{ "{BRIDGE_NAME}", "{TUNNEL_NAME}" }} {closed} goto deny'
             for closed in _closed_port_matches(layout)
@@ -262,6 +264,9 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         "chain pre {",
         "type nat hook prerouting priority -105; policy accept;",
         f'iifname "{BRIDGE_NAME}" ip daddr {layout.vip_range_cidr} ip saddr vmap @askers',
+        f'iifname "{BRIDGE_NAME}" {_former_address_match(layout)} '
+        f"ip saddr != @{SET_MEMBERS_SET} goto balance",
+        f"{_former_address_match(layout)} accept",  # it has no published ports
         f'iifname "{BRIDGE_NAME}" ip daddr @{STATIC_ADDRESSES_SET} ip saddr vmap @askers',
         *published,
         "}",
@@ -292,6 +297,10 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         f"ip saddr {layout.subnet} oifname != {devices} ip daddr != {layout.range_cidr} masquerade",
         "}",
     ]
+
+
+def _former_address_match(layout: AddressLayout) -> str:
+    return f"ip daddr {layout.range_cidr} ip daddr @{STATIC_ADDRESSES_SET}"
 
 
 def _published_match(layout: AddressLayout) -> str:
