@@ -113,7 +113,10 @@ def identify_program(container: ContainerSpec) -> str:
     if "--sentinel" in (program, *options):
         return "redis-sentinel"
     if servers or not program or program.startswith("-"):
-        return _IMAGE_SERVER if image in _SERVER_IMAGES else program if servers else ""
+        if image in _SERVER_IMAGES:
+            return _IMAGE_SERVER
+        # Without a program, the command may be one of several entry point scripts.
+        return program if servers else "" if program else " ".join(container.command or ())
     subcommands = takewhile(_SUBCOMMAND.fullmatch, options)
     return " ".join(subcommands if program == image else (program, *subcommands))
 

@@ -29,7 +29,7 @@ def list_set_notes(
     for member_set in sets:
         context = _build_context(state, ids)
         if member_set.services not in known:
-            yield _describe_set(context, member_set)
+            yield f"note: {_describe_set(context, member_set)}"
         yield from describe_shared_nodes(context, member_set)
 
 

@@ -35,6 +35,7 @@ from dray.templates.swarm import ValueScope
 
 _INDEXES_MAX: Final = 3  # a write compares two snapshots, while the leader reads a third
 _NAMED_MEMBERS_MAX: Final = 5
+_LOG_DIRECTORY: Final = re.compile(r"^/var/log/|^(?!.*kafka).*/logs?/?$")  # Kafka's logs are data
 _COMPARED_MAX: Final = 32  # networks, and data paths, of one service
 
 
@@ -208,7 +209,9 @@ def _list_traits(snapshot: Snapshot, records: Sequence[ServiceRecord]) -> list[l
         paths += [
             mount.mount.target.rstrip("/")
             for mount in written
-            if _is_per_replica(mount) and all(users[id_, mount.expand(1)] == 1 for id_ in ids)
+            if _is_per_replica(mount)
+            and not _LOG_DIRECTORY.search(mount.mount.target)
+            and all(users[id_, mount.expand(1)] == 1 for id_ in ids)
         ]
         networks = [attachment.network for attachment in record.spec.task.networks] or [""]
         traits.append(list(product(ids, networks[:_COMPARED_MAX], paths[:_COMPARED_MAX])))

@@ -195,11 +195,17 @@ def test_after_a_withdrawal_a_service_can_only_stay_shrink_or_comply():
         projects.revert_service(compliant, "shop", "web", 1, BY_ANN)
 
 
-def test_a_queue_command_does_not_run_in_older_privileged_tasks():
+@pytest.mark.parametrize(
+    "extension",
+    [
+        {"autoscale": model.Autoscale(1, 2, queue=model.QueueTarget("id", 1.0))},
+        {"member_set": model.SetOptions(primary_command=("id",))},
+    ],
+)
+def test_a_queue_or_primary_command_does_not_run_in_older_privileged_tasks(extension):
     """They serve until the rollout ends, which the tenant can prevent."""
     store = allow(apply(allow(EMPTY, "privileged"), BY_ANN, build_service(security=PRIVILEGED)))
-    autoscale = model.Autoscale(1, 2, queue=model.QueueTarget("id", 1.0))
-    web = a_service(dray=model.ServiceExtensions(autoscale=autoscale))
+    web = a_service(dray=model.ServiceExtensions(**extension))
     with pytest.raises(PermissionDenied, match="privileged"):
         apply(store, replace(BY_ANN, revisions_in_use=lambda _: {1}), web)
 

@@ -4,12 +4,16 @@ import json
 import random
 from collections import Counter
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
+from dray.compose import Rejected
 from dray.errors import FailedPrecondition
 from dray.model import AttemptReport, AttemptState, Availability, Health, NodeCondition
+from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.volumes.core.moves import check_move
+from dray.scheduler.planning.rebalance import moves
 from dray.scheduler.planning.reconcile import (
     DeleteVerdict,
     NodeObservation,
@@ -26,8 +30,10 @@ from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
+from dray.views import RebalanceGoal
 from tests.builders import EPOCH, a_record, node_id
 from tests.unit.dray.compose.project.test_as_docker_takes_it import loaded
+from tests.unit.dray.compose.project.test_autoscale import loaded as load_service
 from tests.unit.scheduler.planning.round.test_plan import ROOM, Leader, stored
 
 VOLUMES = {f"d{n}": {"name": f"d{n}"} for n in range(1, 7)} | {"each": {"name": "d{{.Task.Slot}}"}}
@@ -188,6 +194,9 @@ START_FIRST = {"deploy": {"update_config": {"order": "start-first"}}}
         ({"command": "redis-server a.conf"}, {"command": "redis-server b.conf --sentinel"}, False),
         ({"command": "python web.py"}, {"command": "python worker.py"}, False),
         ({"command": "bundle exec puma"}, {"command": "bundle exec sidekiq"}, False),
+        ({"command": "./entrypoint-api.sh"}, {"command": "./entrypoint-worker.sh"}, False),
+        ({"volumes": ["d1:/app/logs"]}, {"volumes": ["d2:/app/logs"]}, False),
+        ({"volumes": ["d1:/kafka/logs"]}, {"volumes": ["d2:/kafka/logs"]}, True),
         ({}, {"volumes": ["d1:/data"]}, False),
         ({}, {"volumes": ["d2:/data:ro"]}, False),
         ({}, {"volumes": ["d2:/cache"]}, False),
@@ -356,3 +365,48 @@ def test_simultaneous_volume_operations_stop_one_member(form, kind):
     cluster.snapshot = replace(cluster.snapshot, volume_pins=pins)
     cluster.run(10)
     assert cluster.stops == [1]
+
+
+@pytest.mark.parametrize("is_set", [True, False])
+def test_compaction_puts_no_members_together(monkeypatch, is_set):
+    """Independent services with replicated volumes are packed."""
+    cluster = Cluster(as_services())
+    cluster.apply(as_services(**{"x-dray": {"set": is_set}}))
+    snapshot, observed = cluster.snapshot, cluster.observe()
+    monkeypatch.setattr(moves, "list_services_with_movable_data", lambda _: set(snapshot.services))
+    view = cluster.fleet.current_view(snapshot, observed)
+    allowed = moves.plan_allowed_moves(snapshot, observed, view, RebalanceGoal.COMPACT, 10)
+    assert bool(allowed.plan.moves) is not is_set
+
+
+def test_an_apply_names_a_set_once():
+    """With the volume that keeps its members together."""
+    cluster = Cluster(as_services(1))
+    before, services = cluster.snapshot, as_services(2)
+    for service in services.values():
+        service["volumes"].append("d6:/certs")
+    cluster.apply(services)
+    state = SimpleNamespace(
+        snapshot=cluster.snapshot, leader_state=None, now_unix_s=0, task_index=None
+    )
+    [note] = list_set_notes(before, state, "shop", cluster.ids)
+    assert "m1, m2 form the set m" in note
+    assert "d6, which they share" in note
+    assert not list(list_set_notes(cluster.snapshot, state, "shop", cluster.ids))
+
+
+@pytest.mark.parametrize(
+    "service",
+    [
+        {"x-dray": {"set": "a b"}},
+        {"x-dray": {"set": ["a"]}},
+        {"x-dray": {"set": {"primary": 1}}},
+        {"x-dray": {"set": True, "blue_green": True}},
+        {"x-dray": {"set": True}, "deploy": {"mode": "global"}},
+    ],
+)
+def test_a_declaration_that_cannot_hold_is_refused(service):
+    """At its key."""
+    result = load_service(**service)
+    assert isinstance(result, Rejected)
+    assert "x-dray.set" in result.problems[0].path

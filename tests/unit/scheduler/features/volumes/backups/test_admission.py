@@ -6,6 +6,7 @@ import pytest
 
 from dray.scheduler.features.volumes.core.backups.history import RunSlot, is_overdue, may_start
 from dray.scheduler.planning.jobs.schedule import Schedule
+from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
 
 BANK = RunSlot("bank", "s3", "n1")
 
@@ -45,3 +46,11 @@ def test_a_backup_is_overdue_after_a_delay_that_fits_its_schedule(schedule, time
     times, midnight_s = Schedule.parse(schedule, timezone), 20_000 * 86_400
     assert not is_overdue(times, midnight_s, midnight_s + limit_s)
     assert is_overdue(times, midnight_s, midnight_s + limit_s + 1)
+
+
+def test_backups_of_one_set_take_turns():
+    """Each pauses a member."""
+    etcd, redis = (frozenset({MemberSet("bank", name, ())}) for name in ("etcd", "redis"))
+    running = [RunSlot("bank", "s3", "n2", sets=etcd)]
+    assert not may_start(RunSlot("bank", "s3", "n1", sets=etcd), running)
+    assert may_start(RunSlot("bank", "s3", "n1", sets=redis), running)
