@@ -80,6 +80,8 @@ from dray.node.runtime.interface import (
 from dray.templates.swarm import expand_file_content
 
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
+# The connections of a member's peers never end, and the set may lose another member meanwhile.
+MEMBER_DRAIN_MAX_S: Final = 2.0
 LOG_TAIL_LINES: Final = 5
 LOG_TAIL_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
 LOG_TAIL_QUICK_TIMEOUT_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
@@ -138,6 +140,11 @@ def _can_precreate(work: AttemptSpec, state: TaskState) -> bool:
     """Return whether the next container waits neither for a registry nor for another container."""
     is_local = can_use_local_image(work.spec_entry.template.container.image)
     return is_local and bool(state.image_digest) and not list_namespace_providers(work)
+
+
+def _is_set_member(work: AttemptSpec) -> bool:
+    service = work.task.slot.service
+    return any(member.service == service for member in work.project_parts.member_services)
 
 
 class StepContext(Protocol):
@@ -429,9 +436,8 @@ class TaskStepExecutor:
         network = resolve_non_cluster_network(work, shared)
         if network is not None:
             return TaskNetworkAttachment(network)
-        slot = work.task.slot
-        if any(member.service == slot.service for member in work.project_parts.member_services):
-            for other in self._context.list_slot_tasks(slot):
+        if _is_set_member(work):
+            for other in self._context.list_slot_tasks(work.task.slot):
                 if other.is_finished:  # its cleanup, which frees the address too, may come later
                     await self._network.release_addresses(other.task_id)
         return await self._network.attach(
@@ -671,7 +677,10 @@ class TaskStepExecutor:
         entry, first = work.spec_entry, None
         if not has_others and not entry.service_revision:
             return  # a placeholder: its successor may be writing the same data
-        deadline_at_s = self._clock.monotonic_s() + entry.template.container.stop_grace_s
+        timeout_s = entry.template.container.stop_grace_s
+        if _is_set_member(work) and not entry.has_ingress:
+            timeout_s = min(timeout_s, MEMBER_DRAIN_MAX_S)
+        deadline_at_s = self._clock.monotonic_s() + timeout_s
         while (remaining_s := deadline_at_s - self._clock.monotonic_s()) > 0:
             if has_others:
                 is_busy = await self._network.count_connections(pid) > 0

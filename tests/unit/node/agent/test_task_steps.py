@@ -10,7 +10,7 @@ import pytest
 
 from dray.clock import ManualClock
 from dray.errors import Unavailable
-from dray.model import AttemptState, ProjectParts, ServiceKey
+from dray.model import AttemptState, MemberService, ProjectParts, ServiceKey
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.agent.core.stop_gate import StopCause
 from dray.node.agent.core.task import ContainerStopped, TaskEvent, TaskState
@@ -93,6 +93,7 @@ async def stopped_after_s(
     busy_s: float = 0.0,
     cause: StopCause = StopCause.ORDERED,
     is_blind: bool = False,
+    members: tuple[MemberService, ...] = (),
 ) -> float:
     """Return how long a container runs on after it was told to stop."""
     clock = ManualClock()
@@ -113,7 +114,12 @@ async def stopped_after_s(
         platforms,
     )
     work = AttemptSpec(
-        CLUSTER, "n1", a_task(), an_entry(stop_grace_s=GRACE_S), ProjectParts("shop"), 1
+        CLUSTER,
+        "n1",
+        a_task(),
+        an_entry(stop_grace_s=GRACE_S),
+        ProjectParts("shop", member_services=members),
+        1,
     )
     request = build_container_request(
         work, ContainerNetwork("none"), mounts=(), files=(), shared={}
@@ -157,6 +163,7 @@ async def stopped_after_s(
         ({"busy_s": 60.0, "has_others": False}, 2.0 + GRACE_S, 2.5 + GRACE_S),
         ({"busy_s": 60.0, "cause": StopCause.UNHEALTHY}, 2.0, 2.5),
         ({"busy_s": 60.0, "is_blind": True}, 2.0, 2.5),
+        ({"busy_s": 60.0, "members": (MemberService("web", "web", 3),)}, 4.0, 4.5),
     ],
     ids=[
         "idle",
@@ -167,6 +174,7 @@ async def stopped_after_s(
         "last-busy-for-ever",
         "unhealthy",
         "machine-does-not-tell",
+        "member",
     ],
 )
 async def test_the_signal_comes_after_withdrawal_and_drain(
