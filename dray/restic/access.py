@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import Final
 
 from dray.errors import InvalidRequest
 from dray.restic.location import Location, LocationKind, parse_sftp_server
+from dray.utils.memory_files import share_in_memory
 
 _PROXY_VARIABLES: Final = frozenset({"http_proxy", "https_proxy", "no_proxy"})
 _SSH_OPTIONS: Final = {
@@ -77,16 +77,7 @@ class Invocation:
 
     def share_secret(self, text: str) -> str:
         """Return a path at which child processes can read a text that vanishes with this one."""
-        if hasattr(os, "memfd_create"):
-            descriptor = os.memfd_create("dray-restic")
-        else:  # a Python built for an old glibc; this file has no name either
-            with tempfile.TemporaryFile(dir=self.environment["TMPDIR"]) as file:
-                descriptor = os.dup(file.fileno())
-        self.files.callback(os.close, descriptor)
-        os.fchmod(descriptor, 0o600)
-        os.pwrite(descriptor, f"{text}\n".encode(), 0)
-        # Not /dev/fd: ssh closes the descriptors that it inherits.
-        return f"{os.path.realpath('/proc/self')}/fd/{descriptor}"
+        return share_in_memory(text, self.files)
 
 
 def prepare_invocation(

@@ -26,6 +26,7 @@ from dray.errors import DrayError, FailedPrecondition, NotFound, ResourceExhaust
 from dray.scheduler.features.sync.core.remote import Remote, Transport, parse_remote
 from dray.scheduler.features.sync.core.rights import check_addresses
 from dray.scheduler.features.sync.core.tree import CommitFiles, select_files, split_blobs
+from dray.utils.memory_files import open_memory_file, share_in_memory
 from dray.utils.priority import wrap_as_helper
 from dray.utils.programs import start_program, wait_for_exit
 from dray.views import SyncCredentials, SyncSpec
@@ -185,9 +186,9 @@ class Repository:
             *("git", command, *arguments),
         )
         with (
-            _open_memory_file(stdin) as source,
-            _open_memory_file() as output,
-            _open_memory_file() as errors,
+            open_memory_file(stdin) as source,
+            open_memory_file() as output,
+            open_memory_file() as errors,
         ):
             status = self._run_process_group(argv, source, output, errors)
             output.seek(0)
@@ -260,7 +261,7 @@ def _configure_http(
     if credentials.password:
         settings["http.extraHeader"] = f"Authorization: Basic {_encode_login(credentials)}"
     if credentials.ca_certificates:
-        settings["http.sslCAInfo"] = _share_in_memory(credentials.ca_certificates, stack)
+        settings["http.sslCAInfo"] = share_in_memory(credentials.ca_certificates.strip(), stack)
     if addresses and not is_ip(remote.host):
         listed = ",".join(f"[{address}]" if ":" in address else address for address in addresses)
         settings["http.curloptResolve"] = f"{remote.host}:{remote.port}:{listed}"
@@ -277,11 +278,11 @@ def _configure_ssh(
         "IdentitiesOnly": "yes",
         "IdentityAgent": "none",
         # Not -i, which falls back to the manager's own keys if the file cannot be read.
-        "IdentityFile": _share_in_memory(credentials.ssh_key, stack),
+        "IdentityFile": share_in_memory(credentials.ssh_key.strip(), stack),
         "PreferredAuthentications": "publickey",
         "StrictHostKeyChecking": "yes",
         "UpdateHostKeys": "no",
-        "UserKnownHostsFile": _share_in_memory(credentials.known_hosts, stack),
+        "UserKnownHostsFile": share_in_memory(credentials.known_hosts.strip(), stack),
     }
     if addresses:
         alias = remote.host if remote.port == _SSH_PORT else f"[{remote.host}]:{remote.port}"
@@ -293,17 +294,3 @@ def _configure_ssh(
 def _encode_login(credentials: SyncCredentials) -> str:
     login = f"{credentials.username or 'git'}:{credentials.password}"
     return base64.b64encode(login.encode()).decode()
-
-
-def _open_memory_file(content: bytes = b"") -> IO[bytes]:
-    descriptor = os.memfd_create("dray-sync")
-    os.fchmod(descriptor, 0o600)
-    os.pwrite(descriptor, content, 0)
-    return open(descriptor, "w+b")
-
-
-def _share_in_memory(text: str, stack: contextlib.ExitStack) -> str:
-    """Return a path at which child processes can read a text that never reaches the disk."""
-    file = stack.enter_context(_open_memory_file(f"{text.strip()}\n".encode()))
-    # Not /dev/fd: ssh closes the descriptors that it inherits.
-    return f"{os.path.realpath('/proc/self')}/fd/{file.fileno()}"

@@ -95,3 +95,10 @@ def test_invalid_syncs_are_refused(changes):
     with pytest.raises(InvalidRequest) as caught:
         check_sync(replace(SyncSpec("https://git.test/shop"), **changes), SyncCredentials())
     assert "hunter2" not in str(caught.value)
+
+
+def test_a_fetch_works_on_the_python_of_the_bundle(remote, tmp_path, monkeypatch):
+    """It is built for a glibc without `memfd_create`."""
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    commit = remote.commit({"compose.yaml": "services: {}"})
+    assert fetch(tmp_path, remote.directory).commit == commit
