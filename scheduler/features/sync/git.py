@@ -26,9 +26,10 @@ from dray.errors import DrayError, FailedPrecondition, NotFound, ResourceExhaust
 from dray.scheduler.features.sync.core.remote import Remote, Transport, parse_remote
 from dray.scheduler.features.sync.core.rights import check_addresses
 from dray.scheduler.features.sync.core.tree import CommitFiles, select_files, split_blobs
+from dray.scheduler.planning.scaling.metric_values import is_host_allowed
 from dray.utils.memory_files import open_memory_file, share_in_memory
 from dray.utils.priority import wrap_as_helper
-from dray.utils.programs import start_program, wait_for_exit
+from dray.utils.programs import run_program, start_program, wait_for_exit
 from dray.views import SyncCredentials, SyncSpec
 
 _PACKAGE_BY_PROGRAM: Final = {"git": "git", "prlimit": "util-linux", "timeout": "coreutils"}
@@ -38,6 +39,7 @@ _OUTPUT_BYTES_MAX: Final = 16_777_216
 _ERROR_BYTES_MAX: Final = 262_144
 _CANCEL_POLL_INTERVAL_S: Final = 0.1
 _SSH_PORT: Final = 22
+_RESOLVE_SETTING: Final = "http.curloptResolve"
 _SETTINGS: Final = {
     "core.hooksPath": os.devnull,
     "core.packedGitWindowSize": "16m",
@@ -107,6 +109,10 @@ def open_repository(
             directory = stack.enter_context(tempfile.TemporaryDirectory(dir=parent))
             configure = _configure_ssh if remote.transport is Transport.SSH else _configure_http
             settings = {**_SETTINGS, **configure(remote, credentials, addresses, stack)}
+            if _RESOLVE_SETTING in settings and not is_host_allowed(
+                remote.host, allowed_hosts or ()
+            ):
+                _check_resolve_setting(remote, limits)
             environment = _build_environment(remote, os.path.abspath(directory), settings)
             secrets = (_encode_login(credentials), credentials.password)
             yield Repository(spec, environment, secrets, limits, cancelled)
@@ -237,6 +243,20 @@ def _resolve_host(remote: Remote, allowed_hosts: Sequence[str]) -> list[str]:
     return addresses
 
 
+def _check_resolve_setting(remote: Remote, limits: GitLimits) -> None:
+    """Refuse a git that would ignore the checked addresses, and resolve the name again."""
+    environment = {"PATH": os.pathsep.join(os.get_exec_path())}
+    known = run_program(
+        ("git", "help", "--config"), timeout_s=limits.timeout_s, env=environment, cwd="/"
+    )
+    if _RESOLVE_SETTING.encode() not in known.output:
+        raise FailedPrecondition(
+            f"the leader's git is too old to be restricted to the addresses of {remote.host}",
+            hint="use an ssh URL; or an admin can install git 2.37 on every manager, or allow the "
+            "host with the scheduler setting sync_hosts",
+        )
+
+
 def _build_environment(
     remote: Remote, directory: str, settings: Mapping[str, str]
 ) -> dict[str, str]:
@@ -264,7 +284,7 @@ def _configure_http(
         settings["http.sslCAInfo"] = share_in_memory(credentials.ca_certificates.strip(), stack)
     if addresses and not is_ip(remote.host):
         listed = ",".join(f"[{address}]" if ":" in address else address for address in addresses)
-        settings["http.curloptResolve"] = f"{remote.host}:{remote.port}:{listed}"
+        settings[_RESOLVE_SETTING] = f"{remote.host}:{remote.port}:{listed}"
     return settings
 
 

@@ -102,3 +102,17 @@ def test_a_fetch_works_on_the_python_of_the_bundle(remote, tmp_path, monkeypatch
     monkeypatch.delattr("os.memfd_create", raising=False)
     commit = remote.commit({"compose.yaml": "services: {}"})
     assert fetch(tmp_path, remote.directory).commit == commit
+
+
+def test_a_git_that_ignores_the_checked_addresses_is_refused(tmp_path, monkeypatch):
+    """Unless the name itself is allowed, wherever it leads."""
+    url, addresses = "https://localhost:1/shop.git", ["127.0.0.1", "::1"]
+    with pytest.raises(Unavailable, match="ls-remote"):
+        fetch(tmp_path, url, allowed_hosts=addresses)
+    (tmp_path / "git").write_text("#!/bin/sh\necho http.cookieFile; test $1 = help\n")
+    (tmp_path / "git").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    with pytest.raises(FailedPrecondition, match="too old"):
+        fetch(tmp_path, url, allowed_hosts=addresses)
+    with pytest.raises(Unavailable, match="ls-remote"):
+        fetch(tmp_path, url, allowed_hosts=["localhost"])
