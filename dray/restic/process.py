@@ -15,7 +15,7 @@ from typing import IO, Final
 from dray.bundle.running import find_bundled_program
 from dray.restic.failures import Failure
 from dray.restic.output import Output
-from dray.utils.priority import wrap_as_helper
+from dray.utils.priority import wrap_as_helper, wrap_with_parent_death_signal
 from dray.utils.timeouts import cleanup_timeout
 
 CONNECT_TIMEOUT_S: Final = 60.0  # without any activity, until restic has printed something
@@ -61,11 +61,7 @@ def find_program(name: str) -> tuple[str, ...]:
     """Return the command that runs a program as a background child; empty if it is missing."""
     if (program := find_bundled_program(name) or shutil.which(name)) is None:
         return ()
-    setpriv = shutil.which("setpriv")
-    return (
-        *((setpriv, "--pdeathsig", "INT", "--") if setpriv else ()),
-        *wrap_as_helper((os.path.abspath(program),)),
-    )
+    return wrap_with_parent_death_signal(wrap_as_helper((os.path.abspath(program),)), "INT")
 
 
 async def run_command(command: Command, output: Output) -> int | None:

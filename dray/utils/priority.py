@@ -22,6 +22,7 @@ DAEMON_OOM_SCORE: Final = -900  # as in the units
 BULK_NICENESS: Final = 10
 HELPER_OOM_SCORE: Final = 500  # killed before a container: its work can be retried
 SCOPE_PROBE_TIMEOUT_S: Final = 5.0
+SETPRIV_PROBE_TIMEOUT_S: Final = 30.0
 _PROC_SELF: Final = Path("/proc/self")
 _SCOPE_OPTIONS: Final = (
     *("--scope", "--quiet", "--collect", "--slice=system.slice"),
@@ -69,6 +70,21 @@ def wrap_as_helper(
     if increment > 0 and (nice := shutil.which("nice")):
         wrappers += (nice, "-n", str(increment))
     return (*wrappers, *command)
+
+
+def wrap_with_parent_death_signal(command: Sequence[str], signal_name: str) -> tuple[str, ...]:
+    """Return a command that gets a signal when this process dies, if the host can do so. Blocks."""
+    if setpriv := shutil.which("setpriv"):
+        wrapper = (setpriv, "--pdeathsig", signal_name, "--")
+        with contextlib.suppress(OSError):  # RHEL 8's lacks the option
+            if (
+                run_program(
+                    (*wrapper, setpriv, "--version"), timeout_s=SETPRIV_PROBE_TIMEOUT_S
+                ).status
+                == 0
+            ):
+                return (*wrapper, *command)
+    return tuple(command)
 
 
 def _find_scope_wrapper(proc: Path) -> tuple[str, ...]:

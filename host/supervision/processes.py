@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from dray.errors import FailedPrecondition
+from dray.utils.priority import wrap_with_parent_death_signal
 from dray.utils.processes import start_process
 from dray.utils.programs import STDOUT
 
@@ -44,7 +45,7 @@ async def start_logged_process(
     """
     try:
         with await asyncio.to_thread(_open_log, log) as output:
-            argv = await asyncio.to_thread(_with_parent_death_signal, command)
+            argv = await asyncio.to_thread(wrap_with_parent_death_signal, command, "TERM")
             return await start_process(
                 argv, stdout=output, stderr=STDOUT, start_new_session=True, pass_fds=files
             )
@@ -88,12 +89,6 @@ def try_lock_file(path: Path) -> int | None:
 def _open_log(path: Path) -> BinaryIO:
     rotate_oversized_log(path)
     return open(path, "ab", opener=lambda name, flags: os.open(name, flags, 0o600))
-
-
-def _with_parent_death_signal(command: Sequence[str]) -> Sequence[str]:
-    """Wrap a command so that the kernel sends it SIGTERM when this process dies."""
-    setpriv = shutil.which("setpriv")
-    return (setpriv, "--pdeathsig", "TERM", "--", *command) if setpriv else command
 
 
 class IdleTimeCounter:

@@ -8,7 +8,12 @@ import sys
 
 import pytest
 
-from dray.utils.priority import BULK_NICENESS, HELPER_OOM_SCORE, wrap_as_helper
+from dray.utils.priority import (
+    BULK_NICENESS,
+    HELPER_OOM_SCORE,
+    wrap_as_helper,
+    wrap_with_parent_death_signal,
+)
 
 REPORT = ("sh", "-c", "nice; cat /proc/self/oom_score_adj")
 DAEMON = """
@@ -70,3 +75,12 @@ def test_bulk_work_leaves_the_nodes_unit_if_systemd_agrees(
     monkeypatch.setenv("PATH", str(tmp_path))
     assert list(wrap_as_helper(("/bin/sh",), proc=tmp_path)[6:-1]) == expected
     assert wrap_as_helper(("/bin/sh",), is_bulk=False, proc=tmp_path) == ("/bin/sh",)
+
+
+def test_a_setpriv_without_the_option_is_left_out(tmp_path, monkeypatch):
+    """Otherwise no wrapped program would start."""
+    assert "--pdeathsig" in wrap_with_parent_death_signal(["restic"], "INT")
+    (tmp_path / "setpriv").write_text("#!/bin/sh\nexit 1\n")
+    (tmp_path / "setpriv").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert wrap_with_parent_death_signal(["restic"], "INT") == ("restic",)
