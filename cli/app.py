@@ -96,6 +96,7 @@ VERB_HELP_GROUPS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "Cluster": {
         "status": "show the state of the cluster, and its problems",
+        "risks": "show what the loss of a node or zone would take down",
         "alert": "send problems to chat, mail or a webhook",
         "node": "add, list and manage nodes, or run the node daemon",
         "network": "encrypt the traffic between nodes, or switch IPv6",

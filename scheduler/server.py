@@ -50,6 +50,7 @@ from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.features.monitoring.feature import MonitoringService
 from dray.scheduler.features.projects.feature import PROJECTS
 from dray.scheduler.features.rebalancing.feature import REBALANCING
+from dray.scheduler.features.risks.feature import RISKS
 from dray.scheduler.features.sync.feature import SYNC
 from dray.scheduler.features.upgrades.feature import UPGRADES
 from dray.scheduler.features.volumes.feature import VOLUMES
@@ -111,6 +112,7 @@ FEATURES: Final = (
     CONTAINERS,
     AUTOSCALING,
     REBALANCING,
+    RISKS,
     ALERTS,
     PROJECTS,
 )
@@ -538,6 +540,10 @@ class Server:
         current: SchedulingLoop | None = None
 
         def on_news(status: RoundStatus | None) -> None:
+            if status is None:
+                environment.between_rounds.clear()
+            else:
+                environment.between_rounds.set()
             if current is None:
                 parts.leadership.publish_state(status)
             else:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from benchmarks.soak import claims, interruptions, promises, reasons, routes
+from benchmarks.soak import claims, interruptions, predictions, promises, reasons, routes
 from benchmarks.soak.history import (
     Failover,
     Load,
@@ -98,6 +98,7 @@ _CHECKS: Final = (
         promises.check_failovers,
         promises.check_repairs,
         promises.check_migrations,
+        predictions.check_predictions,
         check_recovery,
         check_coverage,
     ),
@@ -132,6 +133,7 @@ def summarize(records: Sequence[Record]) -> dict[str, Any]:
         "operations": dict(Counter(operation.kind for operation in timeline.all(Operation))),
         "acknowledged_writes": dict(Counter(write.store for write in timeline.all(Write))),
         "failovers": len(timeline.all(Failover)),
+        "predictions": dict(Counter(row[-1] for row in predictions.judge_predictions(timeline))),
         "reports": len(timeline.all(Report)),
         "load_per_core": round(statistics.fmean(loads or [0]), 1),
         "violations": [_describe(timeline, burst, origin) for burst in bursts],

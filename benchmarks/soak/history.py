@@ -291,6 +291,18 @@ class Failover:
 
 
 @dataclass(frozen=True, slots=True)
+class Prediction:
+    """The services that `dray risks` named before a host lost power, and those that stay down."""
+
+    start: float
+    end: float
+    host: str
+    is_known: bool = True
+    affected: Sequence[str] = ()
+    down: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class Progress:
     """A client got a good response. Recorded every few seconds."""
 
@@ -333,7 +345,7 @@ class Load:
 Record = (
     Run | Operation | Command | Report | Started | Health | Signalled | Exited | Write | Read
     | Failover | Progress | Failure | Load | Interruption | Poll | DataRevert | SetAside
-    | Event | TaskRecord | RouteProbe
+    | Event | TaskRecord | RouteProbe | Prediction
 )  # fmt: skip
 _TYPES: Final = {kind.__name__: kind for kind in get_args(Record)}
 

@@ -37,6 +37,7 @@ from benchmarks.soak.history import (
 )
 from benchmarks.soak.observer import Observer, list_processes
 from benchmarks.soak.plan import Step
+from benchmarks.soak.predictions import fetch_prediction
 from benchmarks.soak.reports import fetch_report
 from benchmarks.soak.timeline import (
     PROXY,
@@ -694,6 +695,7 @@ class Operator:
             # Its replica may be too old, and then a lost node takes the data with it.
             if action.rng.random() < 0.5 and not _has_volume(host, "cartdata"):
                 action.fields.update(stops=["*"], detail="lost")
+                self._recorder.add(fetch_prediction(self._cluster, host.name))
                 start = time.time()
                 with self._powered_off(host):
                     self._retry(action, "node", "rm", "--force", host.name)
@@ -732,8 +734,11 @@ class Operator:
         self._cluster.start_daemons(host)
 
     def _power_cut(self, action: Action) -> None:
-        with self._target(action) as host, self._powered_off(host):
-            self._cluster.sleep(action.rng.uniform(2, 60))
+        with self._target(action) as host:
+            self._recorder.add(fetch_prediction(self._cluster, host.name))
+            action.fields["start"] = time.time()
+            with self._powered_off(host):
+                self._cluster.sleep(action.rng.uniform(2, 60))
 
     def _fail_over(self, action: Action) -> None:
         """Cut the power of the replicated volume's host, once dray says that it would fail over."""
@@ -743,6 +748,7 @@ class Operator:
             if volume["replication"] and volume["replication"]["is_failover_armed"]
         }
         with self._reserve([host for host in self._cluster.hosts if host.name in armed]) as host:
+            self._recorder.add(fetch_prediction(self._cluster, host.name))
             start = action.fields["start"] = time.time()
             action.fields["host"] = host.name
             with self._powered_off(host):

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag
+from dray.cli.command_line.arguments import add_actions, add_format_flag, add_timeout_flag
 from dray.cli.context import Context
 from dray.cli.exit_status import ExitCode, UsageError
 from dray.cli.remote.flags import add_node_add_arguments, validate_node_add_arguments
@@ -25,6 +25,7 @@ EXAMPLES = {
     "dray node add --cloud-init --bundle-url URL": "print user data for new workers",
     "dray node members n1": "show the cluster as n1 sees it through gossip",
     "dray node drain n2": "move the tasks off n2 before maintenance",
+    "dray node drain --wait n2": "also wait until n2 can reboot without an outage",
     "dray node pause n2": "keep new tasks off n2",
     "dray node activate n2": "return n2 to service",
     "dray node label n1 disk=ssd zone-": "set the label disk, and remove zone",
@@ -63,6 +64,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     ):
         action = actions.add_parser(name, help=text)
         action.add_argument("nodes", nargs="+", metavar="NODE")
+        if name == "drain":
+            _add_drain_flags(action)
     label = actions.add_parser("label", help="set and remove labels")
     label.add_argument("node", metavar="NODE")
     label.add_argument(
@@ -115,6 +118,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     for name, text in _DAEMON_ACTION_HELP.items():
         # Everything after these words is the daemon's own to read.
         actions.add_parser(name, help=text, add_help=False).passes_arguments_through = True
+
+
+def _add_drain_flags(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--wait",
+        action="store_true",
+        help="wait until the nodes can be switched off; exit with 1 if that would cause an outage",
+    )
+    add_timeout_flag(parser, "how long --wait waits before it exits with 4")
 
 
 def _add_taint_arguments(parser: argparse.ArgumentParser) -> None:
@@ -194,6 +206,18 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
         return ExitCode.CONVERGED
 
     return act
+
+
+def _drain_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.wait.drained import list_shutdown_warnings, wait_until_safe
+
+    _make_availability_handler("DRAIN")(args, context)
+    if args.wait:
+        context.out.flush()
+        return context.call(lambda api: wait_until_safe(api, context, args.nodes, args.timeout))
+    for warning in context.call(partial(list_shutdown_warnings, nodes=args.nodes)):
+        context.warn(warning)
+    return ExitCode.CONVERGED
 
 
 def _edit_labels(args: argparse.Namespace, context: Context) -> ExitCode:
@@ -287,7 +311,7 @@ _HANDLERS_BY_ACTION: Final[Mapping[str, Callable[[argparse.Namespace, Context], 
     "ls": _list_nodes,
     "add": _add_nodes,
     "members": _list_gossip_members,
-    "drain": _make_availability_handler("DRAIN"),
+    "drain": _drain_nodes,
     "pause": _make_availability_handler("PAUSE"),
     "activate": _make_availability_handler("ACTIVE"),
     "label": _edit_labels,

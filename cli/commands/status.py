@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
@@ -22,6 +23,7 @@ EXAMPLES = {
     "dray status --check": "exit with 1 if there is a problem",
 }
 
+_RISKS_TIMEOUT_S: Final = 1.0
 _RECOVER_HINT: Final = (
     "if they are lost for good, run `dray recover-quorum` on one manager that is left"
 )
@@ -51,12 +53,15 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.problems import ProblemsView
 
     problems: tuple[Problem, ...] | None = None
+    risks = ""
 
     async def fetch(client: Client) -> GetStatusResponse:
-        nonlocal problems
+        nonlocal problems, risks
         status = await client.get_status()
         if status.header.is_observed or args.history:
             problems = await _fetch_problems(client, with_ended=args.history)
+        if context.is_table and not args.history:
+            risks = await _summarize_risks(client, status)
         return status
 
     try:
@@ -69,7 +74,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         reply = replace(reply, leader=None)
     now_s, listed = context.unix_s(), problems or ()
     context.print_result(
-        ProblemsView(listed, now_s) if args.history else StatusView(reply, now_s, listed)
+        ProblemsView(listed, now_s) if args.history else StatusView(reply, now_s, listed, risks)
     )
     if is_lost:
         is_managed = all(server.endpoint.endswith(f":{STORE_PORT}") for server in reply.etcd)
@@ -90,6 +95,18 @@ async def _fetch_problems(client: Client, *, with_ended: bool) -> tuple[Problem,
             raise
         return None
     return reply.problems if reply.header.is_observed else None
+
+
+async def _summarize_risks(client: Client, status: GetStatusResponse) -> str:
+    import asyncio
+
+    from dray.cli.views.risks import summarize_risks
+
+    if status.header.is_observed and not _has_lost_quorum(status):
+        with contextlib.suppress(DrayError, TimeoutError):
+            async with asyncio.timeout(_RISKS_TIMEOUT_S):
+                return summarize_risks(await client.list_risks(is_quick=True))
+    return summarize_risks(None)
 
 
 def _has_lost_quorum(reply: GetStatusResponse) -> bool:

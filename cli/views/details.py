@@ -53,6 +53,7 @@ class StatusView:
     reply: GetStatusResponse
     now_s: float
     problems: tuple[Problem, ...] = ()
+    risks: str = ""
 
     def table(self) -> Table:
         """Return one row per fact."""
@@ -69,6 +70,8 @@ class StatusView:
             ("slots", format_slot_counts(reply.slots)),
             ("last round", self._format_last_round()),
         ]
+        if self.risks:
+            rows.append(("risks", self.risks))
         if reply.upgrade is not None:
             rows.append(("upgrade", describe_upgrade(reply.upgrade)))
         if reply.orphans:

@@ -1,22 +1,27 @@
-"""Predicts which tasks a drain would leave on a node, and which would move without their data."""
+"""Predicts what a drain would leave behind, and waits until the node may be switched off."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dray.cli.exit_status import ExitCode
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.errors import DrayError
+from dray.errors import DrayError, ErrorCode
 from dray.model import Availability, NodeCondition, SlotKey
-from dray.views import PlannedActionKind, SlotState
-from dray.views.text import join_truncated
+from dray.views import CheckDrainResponse, PlannedActionKind, SlotState
+from dray.views.text import describe_risk, join_truncated
 
 if TYPE_CHECKING:
+    from dray.cli.context import Context
     from dray.client import Client
 
 
 STORAGE_TIMEOUT_S: Final = 2.0  # a node is often drained because it does not respond
+_RISKS_TIMEOUT_S: Final = 3.0
+_POLL_INTERVAL_S: Final = 1.0
+_HARMFUL_SEVERITIES: Final = ("outage", "data-loss")
 _ACTIVE_STATES: Final = frozenset({SlotState.RUNNING, SlotState.STARTING, SlotState.UNHEALTHY})
 _NAMES_SHOWN_MAX: Final = 3
 _VOLUMES_UNKNOWN_WARNING: Final = (
@@ -102,3 +107,61 @@ def _describe_data_left_behind(slots: Collection[SlotKey]) -> str:
         f"{'its' if len(slots) == 1 else 'their'} anonymous volumes, which stays here "
         "(`dray volume ls`)"
     )
+
+
+async def list_shutdown_warnings(client: Client, nodes: Sequence[str]) -> list[str]:
+    """Return what switching drained nodes off would take down, as far as the leader says soon."""
+    try:
+        async with asyncio.timeout(_RISKS_TIMEOUT_S):
+            reply = await client.check_drain(nodes, is_quick=True)
+    except (DrayError, TimeoutError):
+        return ["what a shutdown would take down is unknown: `dray risks`"]
+    # Without a quorum nothing would move, but the drain moves those tasks before the shutdown.
+    risks = (risk for risk in reply.risks if not (risk.kind == "quorum" and risk.project))
+    return [describe_risk(risk) for risk in risks if risk.severity in _HARMFUL_SEVERITIES]
+
+
+async def wait_until_safe(
+    client: Client, context: Context, nodes: Sequence[str], timeout_s: float
+) -> ExitCode:
+    """Wait until the leader allows or refuses the shutdown of drained nodes."""
+    subject = f"node {', '.join(nodes)}"
+    undo = f"it stays drained until `dray node activate {' '.join(nodes)}`"
+    shown: Sequence[str] = ()
+    try:
+        async with asyncio.timeout(timeout_s):
+            while (reply := await _check_drain(client, nodes)).waits and reply.is_drained:
+                for wait in reply.waits:
+                    if wait not in shown:
+                        context.warn(f"{subject}: waiting: {wait}")
+                shown = reply.waits
+                await asyncio.sleep(_POLL_INTERVAL_S)
+    except TimeoutError:
+        reasons = "; ".join(shown) or "the leader has not confirmed it yet"
+        context.warn(
+            f"{subject} is not safe to switch off after {timeout_s:g} s: {reasons}; {undo}"
+        )
+        return ExitCode.TIMED_OUT
+    for risk in reply.risks:
+        if risk.severity in (*_HARMFUL_SEVERITIES, "degraded"):
+            context.warn(describe_risk(risk))
+        elif risk.kind == "set" and reply.is_safe:
+            context.warn(f"assumed for {risk.effect}")
+    if reply.is_safe:
+        print(f"{subject}: safe to switch off", file=context.out)
+        return ExitCode.CONVERGED
+    state = undo if reply.is_drained else "it is no longer drained"
+    context.warn(f"{subject} is not safe to switch off; {state}")
+    return ExitCode.REFUSED
+
+
+async def _check_drain(client: Client, nodes: Sequence[str]) -> CheckDrainResponse:
+    """Ask the leader; an election is one more thing to wait for."""
+    try:
+        return await client.check_drain(nodes)
+    except DrayError as error:
+        if error.code is ErrorCode.UNIMPLEMENTED:
+            error.hint = "--wait needs a newer release on all managers; the node stays drained"
+        if not error.retryable:
+            raise
+        return CheckDrainResponse(is_drained=True, waits=(error.message,))

@@ -1,7 +1,8 @@
-"""Implements the client's calls for problems and alerts."""
+"""Implements the client's calls for problems, risks and alerts."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from dray import views
@@ -10,6 +11,8 @@ from dray.client.unary import DEFAULT_WRITE, UnaryCalls, Write
 from dray.convert import to_proto
 
 _APPRISE_LOAD_S: Final = 40.0  # extra timeout of the calls for which the scheduler loads Apprise
+_PREDICTION_S: Final = 60.0
+_DRAIN_CHECK_S: Final = 10.0
 _DEFAULT_TARGET: Final = views.AlertTarget()
 
 
@@ -22,6 +25,20 @@ class AlertCalls(UnaryCalls):
         """Return the bad states that last, newest first; with `with_ended`, also past ones."""
         request = cluster_pb2.ListProblemsRequest(project=project, with_ended=with_ended)
         return await self._call(request, views.ListProblemsResponse)
+
+    async def list_risks(
+        self, project: str = "", *, is_quick: bool = False
+    ) -> views.ListRisksResponse:
+        """Return what the loss of each node and each zone would take down, worst first."""
+        request = cluster_pb2.ListRisksRequest(project=project, is_quick=is_quick)
+        return await self._call(request, views.ListRisksResponse, extra_s=_PREDICTION_S)
+
+    async def check_drain(
+        self, nodes: Sequence[str], *, is_quick: bool = False
+    ) -> views.CheckDrainResponse:
+        """Return whether drained nodes may be switched off together, or what to wait for."""
+        request = cluster_pb2.CheckDrainRequest(nodes=nodes, is_quick=is_quick)
+        return await self._call(request, views.CheckDrainResponse, extra_s=_DRAIN_CHECK_S)
 
     async def set_alert_target(
         self,

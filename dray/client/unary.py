@@ -35,12 +35,14 @@ class Write:
         dry_run: Check and plan, change nothing.
         stop_grace_s: Replaces `stop_grace_period` for the containers of the services that this
             write stops, removes or replaces.
+        with_risks: The dry run of an apply also warns of what a lost node would take down.
     """
 
     request_id: RequestId | None = None
     if_revision: int | None = None
     dry_run: bool = False
     stop_grace_s: float | None = None
+    with_risks: bool = False
 
 
 DEFAULT_WRITE: Final[Write] = Write()
@@ -92,6 +94,7 @@ class UnaryCalls(ClientCore):
             if_revision=write.if_revision,
             dry_run=write.dry_run,
             stop_grace_s=write.stop_grace_s,
+            with_risks=write.with_risks,
         )
 
     async def _list_with_retries(self, request: Any, reply_class: type[_V], items: str) -> _V:

@@ -198,7 +198,7 @@ class Deployment:
         read_ago_s = time.monotonic() - self._read_at_s
         stale = list_stale_file_warnings(name, others, response.services)
         for warning in (*response.header.warnings, *stale):
-            output.warn(f"warning: {warning}")
+            output.warn(warning if warning.startswith("note: ") else f"warning: {warning}")
         is_silent = is_enabled(self.loaded.compose_variables, "COMPOSE_IGNORE_ORPHANS")
         orphans = () if is_silent else self.loaded.list_orphans(self._deployed)
         changes = _warn_about_orphans(output, name, response.services, orphans)
@@ -306,7 +306,11 @@ class Deployment:
             options.timeout_s,
             lambda: client.apply_project(
                 project,
-                Write(dry_run=options.dry_run, stop_grace_s=options.stop_grace_s),
+                Write(
+                    dry_run=options.dry_run,
+                    stop_grace_s=options.stop_grace_s,
+                    with_risks=options.dry_run,
+                ),
                 remove_absent_services=self._removes_orphans and is_whole,
                 removed=[f"services.{name}" for name in orphans if self._removes_orphans],
                 force_replace=self._recreates_all,

@@ -44,7 +44,7 @@ async def collect_ingress_warnings(
         host, service = next(iter(hosts.items()))
         return [(service, f"no node serves {host} yet: run `dray ingress enable`")]
     public_hosts = [host for host in hosts if is_public(host) and host[0] != "*"][:HOST_LOOKUPS_MAX]
-    resolved = await asyncio.to_thread(_resolve_host_names, public_hosts) if public_hosts else {}
+    resolved = await asyncio.to_thread(resolve_host_names, public_hosts) if public_hosts else {}
     infos = [node.info for node in (await client.list_nodes()).nodes] if resolved else []
     node_addresses = {info.advertise_address for info in infos if info is not None}
     return [(hosts[host], reason) for host, reason in find_dns_problems(resolved, node_addresses)]
@@ -67,7 +67,7 @@ def find_dns_problems(
             yield host, f"{host} resolves to {min(addresses)}, which is not a node of this cluster"
 
 
-def _resolve_host_names(hosts: Iterable[str]) -> AddressesByHost:
+def resolve_host_names(hosts: Iterable[str]) -> AddressesByHost:
     """Look names up with the host's resolver; none is waited for beyond `LOOKUP_TIMEOUT_S`."""
     resolved: dict[str, frozenset[str]] = {}
 

@@ -139,6 +139,9 @@ from .replicas import ReplicatedVolume as ReplicatedVolume
 from .replicas import RevertProjectDataResponse as RevertProjectDataResponse
 from .replicas import SnapshotProjectResponse as SnapshotProjectResponse
 from .replicas import TransferVolumeResponse as TransferVolumeResponse
+from .risks import CheckDrainResponse as CheckDrainResponse
+from .risks import ListRisksResponse as ListRisksResponse
+from .risks import Risk as Risk
 from .scaling import ScalingWish as ScalingWish
 from .scaling import ServiceScaling as ServiceScaling
 from .slots import SlotState as SlotState

@@ -9,11 +9,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
     from dray.model import PublishedPort
-    from dray.views import Rollout, ServiceChange, SlotStateCount, SpecChange
+    from dray.views import Risk, Rollout, ServiceChange, SlotStateCount, SpecChange
 
 __all__ = [
     "CRASH_LOOP_LABEL",
     "change_lines",
+    "describe_risk",
     "enum_name",
     "format_canary_requests",
     "format_ports",
@@ -49,6 +50,12 @@ def format_canary_requests(rollout: Rollout) -> str:
         f"{rollout.to_revision}, {canary.old_errors} of {canary.old_requests} with revision "
         f"{rollout.from_revision}"
     )
+
+
+def describe_risk(risk: Risk) -> str:
+    """Return a risk and its fix as one line."""
+    condition = f"without {risk.if_lost}, " if risk.if_lost else ""
+    return f"{condition}{risk.effect}. Fix: {risk.fix}"
 
 
 def pluralize(number: int, noun: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -28,6 +28,12 @@ WARNINGS_MAX: Final = 100
 _NODES_PER_YIELD: Final = 20  # of 330 tasks each: 10 ms
 _INLINE_TASKS_MAX: Final = 10_000  # counting them takes 10 ms
 T = TypeVar("T")
+
+
+def _create_set_event() -> asyncio.Event:
+    event = asyncio.Event()
+    event.set()
+    return event
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +60,7 @@ class SchedulerEnvironment:
         etcd_members_status: Returns the status of etcd's current members; None: the settings list
             them.
         scratch_directory: Where this scheduler may write temporary files; None: nowhere.
+        between_rounds: Clear during a planning round, so that other computations can give way.
     """
 
     scheduler_id: SchedulerId
@@ -77,6 +84,7 @@ class SchedulerEnvironment:
     etcd_client_chain: Callable[[], bytes] = bytes
     etcd_members_status: Callable[[], Awaitable[StoreStatus]] | None = None
     scratch_directory: Path | None = None
+    between_rounds: asyncio.Event = field(default_factory=_create_set_event)
 
     async def store_status(self) -> StoreStatus:
         """Return the status of every etcd server, including those that do not respond."""

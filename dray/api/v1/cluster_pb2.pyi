@@ -11347,3 +11347,212 @@ class GetUpgradeResponse(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___GetUpgradeResponse: _TypeAlias = GetUpgradeResponse  # noqa: Y015
+
+@_typing.final
+class Risk(_message.Message):
+    """python module: dray.views.risks
+    Defines API responses about what the loss of nodes would take down.
+
+    One effect of the loss of a node or zone.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IF_LOST_FIELD_NUMBER: _builtins.int
+    SEVERITY_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    EFFECT_FIELD_NUMBER: _builtins.int
+    FIX_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
+    if_lost: _builtins.str
+    """A node's name, or "zone NAME"; empty: it concerns every loss."""
+    severity: _builtins.str
+    """"outage": it stays down. "data-loss": it restarts without its data. "unknown": there is no
+    prediction. "degraded": some replicas, or an idle volume, stay away. "assumption": the
+    prediction relies on it. "interruption": it recovers by itself.
+    """
+    kind: _builtins.str
+    """The cause: quorum, capacity, image, volume, replicas, set, host-name or state. Later releases
+    may add more.
+    """
+    effect: _builtins.str
+    """What would happen, and why."""
+    fix: _builtins.str
+    """A command or a change that helps."""
+    project: _builtins.str
+    """The project that it concerns; empty: the cluster."""
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services that it concerns."""
+
+    def __init__(
+        self,
+        *,
+        if_lost: _builtins.str = ...,
+        severity: _builtins.str = ...,
+        kind: _builtins.str = ...,
+        effect: _builtins.str = ...,
+        fix: _builtins.str = ...,
+        project: _builtins.str = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["effect", b"effect", "fix", b"fix", "if_lost", b"if_lost", "kind", b"kind", "project", b"project", "services", b"services", "severity", b"severity"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Risk: _TypeAlias = Risk  # noqa: Y015
+
+@_typing.final
+class ListRisksRequest(_message.Message):
+    """Asks what the loss of each node and each zone would take down."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    IS_QUICK_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Only the risks of this project and of the cluster; empty: all."""
+    is_quick: _builtins.bool
+    """Respond within 0.3 s, if need be with a prediction of the last 10 minutes, or with "unknown"."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        project: _builtins.str = ...,
+        is_quick: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_quick", b"is_quick", "project", b"project"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListRisksRequest: _TypeAlias = ListRisksRequest  # noqa: Y015
+
+@_typing.final
+class ListRisksResponse(_message.Message):
+    """The risks of the cluster."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    RISKS_FIELD_NUMBER: _builtins.int
+    IS_SAFE_FIELD_NUMBER: _builtins.int
+    OMITTED_FIELD_NUMBER: _builtins.int
+    AGE_S_FIELD_NUMBER: _builtins.int
+    is_safe: _builtins.bool
+    """There are only assumptions and interruptions."""
+    omitted: _builtins.int
+    """The number of further risks."""
+    age_s: _builtins.float
+    """The age of the prediction; 0: it is new."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def risks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Risk]:
+        """The worst first, at most 5,000."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        risks: _abc.Iterable[Global___Risk] | None = ...,
+        is_safe: _builtins.bool = ...,
+        omitted: _builtins.int = ...,
+        age_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["age_s", b"age_s", "header", b"header", "is_safe", b"is_safe", "omitted", b"omitted", "risks", b"risks"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ListRisksResponse: _TypeAlias = ListRisksResponse  # noqa: Y015
+
+@_typing.final
+class CheckDrainRequest(_message.Message):
+    """Asks whether drained nodes may be switched off together."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    IS_QUICK_FIELD_NUMBER: _builtins.int
+    is_quick: _builtins.bool
+    """Skip the 3 s in which a verdict is confirmed; `is_safe` is then false."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """The request header."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Their names or ids."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
+        is_quick: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_quick", b"is_quick", "nodes", b"nodes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckDrainRequest: _TypeAlias = CheckDrainRequest  # noqa: Y015
+
+@_typing.final
+class CheckDrainResponse(_message.Message):
+    """The verdict on a shutdown. Without `is_safe` and without `waits`, it is refused."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    IS_SAFE_FIELD_NUMBER: _builtins.int
+    IS_DRAINED_FIELD_NUMBER: _builtins.int
+    WAITS_FIELD_NUMBER: _builtins.int
+    RISKS_FIELD_NUMBER: _builtins.int
+    is_safe: _builtins.bool
+    """The nodes may be switched off now."""
+    is_drained: _builtins.bool
+    """All of them are drained."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def waits(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What must end before there is a verdict, at most 100."""
+
+    @_builtins.property
+    def risks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Risk]:
+        """What a shutdown would cause now, the worst first, at most 100."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        is_safe: _builtins.bool = ...,
+        is_drained: _builtins.bool = ...,
+        waits: _abc.Iterable[_builtins.str] | None = ...,
+        risks: _abc.Iterable[Global___Risk] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_drained", b"is_drained", "is_safe", b"is_safe", "risks", b"risks", "waits", b"waits"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckDrainResponse: _TypeAlias = CheckDrainResponse  # noqa: Y015

@@ -50,6 +50,16 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsResponse.FromString,
                 _registered_method=True)
+        self.ListRisks = channel.unary_unary(
+                '/dray.api.v1.ClusterService/ListRisks',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksResponse.FromString,
+                _registered_method=True)
+        self.CheckDrain = channel.unary_unary(
+                '/dray.api.v1.ClusterService/CheckDrain',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckDrainRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckDrainResponse.FromString,
+                _registered_method=True)
         self.SetAlertTarget = channel.unary_unary(
                 '/dray.api.v1.ClusterService/SetAlertTarget',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetAlertTargetRequest.SerializeToString,
@@ -582,6 +592,20 @@ class ClusterServiceServicer(object):
 
     def ListProblems(self, request, context):
         """Lists the bad states that last, such as a crash loop or a node that is down.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListRisks(self, request, context):
+        """Predicts what the loss of each node and each zone would take down. Allow 65 s.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def CheckDrain(self, request, context):
+        """Says whether drained nodes may be switched off now.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1329,6 +1353,16 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsResponse.SerializeToString,
             ),
+            'ListRisks': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListRisks,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksResponse.SerializeToString,
+            ),
+            'CheckDrain': grpc.unary_unary_rpc_method_handler(
+                    servicer.CheckDrain,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckDrainRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.CheckDrainResponse.SerializeToString,
+            ),
             'SetAlertTarget': grpc.unary_unary_rpc_method_handler(
                     servicer.SetAlertTarget,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.SetAlertTargetRequest.FromString,
@@ -1922,6 +1956,60 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/ListProblems',
             dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.ListProblemsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListRisks(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/ListRisks',
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.ListRisksResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CheckDrain(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/CheckDrain',
+            dray_dot_api_dot_v1_dot_cluster__pb2.CheckDrainRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.CheckDrainResponse.FromString,
             options,
             channel_credentials,
             insecure,

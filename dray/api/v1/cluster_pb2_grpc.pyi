@@ -55,6 +55,10 @@ class ClusterServiceStub:
     """Says how the cluster is: leader, etcd, nodes by condition, the last round."""
     ListProblems: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListProblemsRequest, _cluster_pb2.ListProblemsResponse]
     """Lists the bad states that last, such as a crash loop or a node that is down."""
+    ListRisks: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListRisksRequest, _cluster_pb2.ListRisksResponse]
+    """Predicts what the loss of each node and each zone would take down. Allow 65 s."""
+    CheckDrain: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.CheckDrainRequest, _cluster_pb2.CheckDrainResponse]
+    """Says whether drained nodes may be switched off now."""
     SetAlertTarget: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.SetAlertTargetRequest, _cluster_pb2.SetAlertTargetResponse]
     """Adds a URL that is notified of problems."""
     RemoveAlertTarget: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveAlertTargetRequest, _cluster_pb2.RemoveAlertTargetResponse]
@@ -291,6 +295,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Says how the cluster is: leader, etcd, nodes by condition, the last round."""
     ListProblems: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListProblemsRequest, _cluster_pb2.ListProblemsResponse]  # type: ignore[assignment]
     """Lists the bad states that last, such as a crash loop or a node that is down."""
+    ListRisks: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListRisksRequest, _cluster_pb2.ListRisksResponse]  # type: ignore[assignment]
+    """Predicts what the loss of each node and each zone would take down. Allow 65 s."""
+    CheckDrain: _aio.UnaryUnaryMultiCallable[_cluster_pb2.CheckDrainRequest, _cluster_pb2.CheckDrainResponse]  # type: ignore[assignment]
+    """Says whether drained nodes may be switched off now."""
     SetAlertTarget: _aio.UnaryUnaryMultiCallable[_cluster_pb2.SetAlertTargetRequest, _cluster_pb2.SetAlertTargetResponse]  # type: ignore[assignment]
     """Adds a URL that is notified of problems."""
     RemoveAlertTarget: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveAlertTargetRequest, _cluster_pb2.RemoveAlertTargetResponse]  # type: ignore[assignment]
@@ -542,6 +550,22 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.ListProblemsResponse, _abc.Awaitable[_cluster_pb2.ListProblemsResponse]]:
         """Lists the bad states that last, such as a crash loop or a node that is down."""
+
+    @_abc_1.abstractmethod
+    def ListRisks(
+        self,
+        request: _cluster_pb2.ListRisksRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.ListRisksResponse, _abc.Awaitable[_cluster_pb2.ListRisksResponse]]:
+        """Predicts what the loss of each node and each zone would take down. Allow 65 s."""
+
+    @_abc_1.abstractmethod
+    def CheckDrain(
+        self,
+        request: _cluster_pb2.CheckDrainRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.CheckDrainResponse, _abc.Awaitable[_cluster_pb2.CheckDrainResponse]]:
+        """Says whether drained nodes may be switched off now."""
 
     @_abc_1.abstractmethod
     def SetAlertTarget(

@@ -27,6 +27,7 @@ from dray.scheduler.commands.core.rules.contents import plan_contents, with_rela
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
+from dray.scheduler.features.risks.feature import RiskHandlers
 from dray.scheduler.features.volumes.core.backups.status import list_missing_target_warnings
 from dray.scheduler.features.volumes.core.releases import (
     get_undo_snapshot_id,
@@ -102,6 +103,10 @@ class ProjectWriteHandlers(Handlers):
                 *list_ipv6_warnings(snapshot.cluster, spec),
                 *list_set_notes(before, result.state, spec.name, self._environment.ids),
             )
+            if request.write.dry_run and request.write.with_risks:
+                notes += (
+                    *await self._app.get(RiskHandlers).preview_risks(result.state, spec.name),
+                )
             return result.with_warnings(notes)
         raise RevisionConflict(
             f"concurrent writes are changing the configs or secrets of project {spec.name}",

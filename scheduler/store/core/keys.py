@@ -103,6 +103,7 @@ class KeyKind(enum.Enum):
     PENDING_CHANGE = "pending", 1, records.PendingRecord, "pending"
     NODE = "nodes", 1, NodeRecord, "nodes"
     NODE_NAME = "node-names", 1, str, "node_names"
+    DRAIN = "drains", 1, str
     SUBNET = "subnets", 1, str, "subnets", int
     VIP = "vips", 1, str, "vips", str, lambda text: ServiceKey(*text.split("/", 1))
     PORTS = "ports", 0, str
@@ -248,6 +249,11 @@ def node_key(node_id: NodeId) -> str:
 def node_name_key(name: str) -> str:
     """Return the key that maps a node's name to its id."""
     return _build_key(KeyKind.NODE_NAME, (name,))
+
+
+def drain_key(node_id: NodeId) -> str:
+    """Return the key that is written when a node's drain begins; its revision orders drains."""
+    return f"{KEY_ROOT}{KeyKind.DRAIN.path}/{node_id}"
 
 
 def removed_node_key(node_id: NodeId) -> str:

@@ -42,11 +42,11 @@ TABLE = {
     "GetNode": f"{READERS} tenant other-tenant node",
     "ListTasks": f"{READERS} tenant node",
     "GetProject GetLargeProject GetService ListServices ListRevisions DiffRevisions ListJobs "
-    "ListProtectedVolumes ListReplicatedVolumes ListProblems "
+    "ListProtectedVolumes ListReplicatedVolumes ListProblems ListRisks "
     "ListSyncs ExplainService ExplainDns ListEvents Watch StreamLogs GetUsageHistory": (
         f"{READERS} tenant"
     ),
-    "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade": READERS,
+    "ListMembers PlanRebalance GetRebalancing ListAlertTargets GetUpgrade CheckDrain": READERS,
     "ApplyProject ApplyLargeProject RemoveProject GetConfig ScaleServices RevertService": (
         f"{WRITERS} admin-task deployer-task"
     ),

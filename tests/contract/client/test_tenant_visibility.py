@@ -39,7 +39,7 @@ PAIRS = [PROJECTS, PROJECTS[::-1]]
 # Their responses have something of every project for an admin.
 LISTING_RPCS = {
     *("GetIngress", "GetNode", "ListEvents", "ListJobs", "ListProjects", "ListServices"),
-    *("ListStorage", "ListTasks", "ListUsers", "Watch"),
+    *("ListRisks", "ListStorage", "ListTasks", "ListUsers", "Watch"),
 }
 
 

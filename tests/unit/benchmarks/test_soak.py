@@ -23,6 +23,7 @@ from benchmarks.soak.history import (
     Load,
     Operation,
     Poll,
+    Prediction,
     Progress,
     Read,
     Record,
@@ -36,6 +37,8 @@ from benchmarks.soak.history import (
     Write,
 )
 from benchmarks.soak.plan import list_reachable, plan_lanes
+from benchmarks.soak.predictions import judge_predictions
+from benchmarks.soak.timeline import Timeline
 from benchmarks.soak.volumes import read_ledger
 from tests.layers import SOAK_ARGUMENTS
 
@@ -773,3 +776,23 @@ def test_the_run_of_ci_has_no_shortages() -> None:
 def test_a_container_that_starts_again_after_a_power_cut_is_running():
     """The kernel listed it before the cut, but the engine's start event is the later one."""
     assert check([*sound_history(), Exited(5, "web.1@10", 4.9)]) == []
+
+
+@pytest.mark.parametrize(
+    ("affected", "down", "more", "verdicts"),
+    [
+        (["db"], ["db"], [], ["true"]),
+        ([], [], [], ["missed"]),
+        (["db"], [], [], ["missed"]),
+        (["db"], [], start(210, "db.1", "host1"), ["true"]),
+        (["db"], ["db"], start(210, "db.1", "host1"), ["false alarm"]),
+        (["db"], [], [Operation(Kind.BLIP, 205, 220, "host1")], []),
+        ([], [], [Operation(Kind.BLIP, 190, 195, "host1")], []),
+    ],
+)
+def test_a_prediction_is_judged_unless_another_fault_interferes(affected, down, more, verdicts):
+    """The database's host is off for a minute."""
+    said = Prediction(199, 200, "host5", True, affected, down)
+    cut = Operation(Kind.POWER_CUT, 200, 260, "host5")
+    timeline = Timeline([*start(50, "db.1", "host5"), said, cut, *more])
+    assert [row[-1] for row in judge_predictions(timeline)] == verdicts

@@ -27,6 +27,7 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import (
     CLUSTER_KEY,
     GOSSIP_KEYRING_KEY,
+    drain_key,
     node_key,
     node_name_key,
     node_verdict_key,
@@ -89,8 +90,11 @@ def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: WriteCo
     if after != record:
         after = dataclasses.replace(after, by=call.user)
         nodes = {**snapshot.nodes, record.node_id: after}
-        put = Put(unchanged.key, encode(after))
-        draft = Draft((unchanged,), (put,), dataclasses.replace(snapshot, nodes=nodes), reply)
+        writes: tuple[Operation, ...] = (Put(unchanged.key, encode(after)),)
+        if after.availability is not record.availability:
+            turn, is_drain = drain_key(record.node_id), after.availability is Availability.DRAIN
+            writes += (Put(turn, encode(record.node_id)) if is_drain else Delete(turn),)
+        draft = Draft((unchanged,), writes, dataclasses.replace(snapshot, nodes=nodes), reply)
     # Without users, a node could make this call itself, so protection would only be in the way.
     return _protect_changed_labels(draft, change) if call.user else draft
 
@@ -167,6 +171,7 @@ def remove_node(
     verdict = dataclasses.replace(verdict, by=call.user)
     operations: list[Operation] = [
         Delete(unchanged.key),
+        Delete(drain_key(record.node_id)),
         Put(node_verdict_key(record.node_id), encode(verdict)),
     ]
     if snapshot.cluster.generation > 1:  # the node may have missed the recovery or restore

@@ -1,0 +1,65 @@
+"""Shows what the loss of a node or zone would take down."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING
+
+from dray.cli.views.tables import Table
+from dray.views.text import join_truncated, pluralize
+
+if TYPE_CHECKING:
+    from dray.views import ListRisksResponse
+
+
+@dataclass(frozen=True, slots=True)
+class RisksView:
+    """The risks of a cluster."""
+
+    reply: ListRisksResponse
+    with_interruptions: bool = False
+
+    def table(self) -> Table:
+        """Return one row per risk."""
+        hidden = ("assumption",) if self.with_interruptions else ("assumption", "interruption")
+        rows = tuple(
+            (risk.if_lost or "(unknown)", risk.effect, risk.fix)
+            for risk in self.reply.risks
+            if risk.severity not in hidden
+        )
+        return Table(("IF LOST", "EFFECT", "FIX"), rows, has_notes_column=True)
+
+    def list_notes(self) -> Iterator[str]:
+        """Yield the lines below the table."""
+        risks = self.reply.risks
+        if self.reply.is_safe:
+            yield "no lasting outage if any one node or zone is lost"
+        brief = {(r.project, r.services) for r in risks if r.severity == "interruption"}
+        if brief and not self.with_interruptions:
+            count = pluralize(len(brief), "service")
+            yield f"{count} would be down until restarted elsewhere: `dray risks --all`"
+        yield from (
+            f"assumed for {r.effect} ({r.fix})" for r in risks if r.severity == "assumption"
+        )
+        if self.reply.omitted:
+            yield f"{self.reply.omitted} more are not listed: choose a project with -p"
+
+    def to_json(self) -> object:
+        """Return an object."""
+        risks = [asdict(risk) | {"services": list(risk.services)} for risk in self.reply.risks]
+        return {"is_safe": self.reply.is_safe, "risks": risks, "omitted": self.reply.omitted}
+
+
+def summarize_risks(reply: ListRisksResponse | None) -> str:
+    """Return the line of `dray status`; None stands for no response."""
+    if reply is None:
+        return "not known: `dray risks`"
+    age = f" (as of {reply.age_s:.0f} s ago)" if reply.age_s else ""
+    if reply.is_safe:
+        return f"no lasting outage if one node or zone is lost{age}"
+    known = [risk for risk in reply.risks if risk.severity in ("outage", "data-loss", "degraded")]
+    if not known:
+        return summarize_risks(None)
+    names = join_truncated(sorted({risk.if_lost for risk in known}), 3)
+    return f"{len(known)}, from the loss of {names}{age}: `dray risks`"

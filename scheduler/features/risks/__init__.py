@@ -1,0 +1,1 @@
+"""Predicts what the loss of a node or zone would take down."""

@@ -1,0 +1,1 @@
+"""Plans losses on copies of the state, and describes their effects."""

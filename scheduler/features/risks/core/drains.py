@@ -1,0 +1,131 @@
+"""Decides whether drained nodes may be switched off.
+
+Drains take turns in the order of their commits. A node that was drained earlier may go down at any
+moment until it is activated, so it counts as down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Set
+from copy import copy
+from dataclasses import replace
+from typing import Final
+
+from dray.model import GLOBAL_KINDS, JOB_KINDS, SlotKey
+from dray.names import NodeId
+from dray.scheduler.features.risks.core.effects import (
+    DATA_LOSS,
+    NAMES_SHOWN_MAX,
+    OUTAGE,
+    UNKNOWN,
+)
+from dray.scheduler.features.risks.core.facts import Managers
+from dray.scheduler.features.risks.core.losses import Baseline, plan_loss
+from dray.scheduler.features.risks.core.prediction import predict_risks
+from dray.scheduler.features.risks.core.rehearsal import Steps
+from dray.scheduler.planning.reconcile import service_display_name
+from dray.scheduler.planning.reconcile.data.member_sets import find_set
+from dray.scheduler.planning.reconcile.members import list_down_members
+from dray.scheduler.planning.replication.drains import list_movable_volumes
+from dray.scheduler.store.core.keys import drain_key
+from dray.views import CheckDrainResponse
+from dray.views.text import join_truncated
+
+_LISTED_MAX: Final = 100
+
+
+def check_drain(base: Baseline) -> Steps[CheckDrainResponse]:
+    """Return whether the baseline's only domain may go down, or else what to wait for."""
+    ((name, nodes),) = base.domains.items()
+    risks = yield from predict_risks(base)
+    loss = yield from plan_loss(base, name, nodes)
+    movable = loss.restarted
+    if loss.no_leader or loss.without_image:  # until the shutdown, both are there
+        led = copy(base)
+        led.facts = replace(base.facts, managers=Managers(), images={})
+        movable = (yield from plan_loss(led, name, nodes)).restarted
+    earlier = _find_earlier_drains(base, nodes)
+    waits = [
+        *_list_unfinished_moves(base, nodes, movable),
+        *_list_absent_managers(base, nodes, earlier),
+        *_list_absent_peers(base, loss.stopped, nodes, earlier),
+        *(risk.effect for risk in risks if risk.severity == UNKNOWN),
+    ]
+    is_harmful = any(risk.severity in (OUTAGE, DATA_LOSS) for risk in risks)
+    is_drained = all(map(base.context.is_drained, nodes))
+    return CheckDrainResponse(
+        is_safe=is_drained and not (waits or is_harmful),
+        is_drained=is_drained,
+        waits=tuple(dict.fromkeys(waits))[:_LISTED_MAX],
+        risks=tuple(risks[:_LISTED_MAX]),
+    )
+
+
+def _find_earlier_drains(base: Baseline, nodes: Set[NodeId]) -> set[NodeId]:
+    """Return the other drained nodes whose turn is first; an older release stores no turn."""
+    turns = {
+        node_id: base.snapshot.mod_revisions.get(drain_key(node_id), 0)
+        for node_id in base.snapshot.nodes
+        if base.context.is_drained(node_id)
+    }
+    own = [turns.get(node_id, 0) for node_id in nodes]
+    return {node for node, turn in turns.items() if turn < max(own) or not all(own)} - nodes
+
+
+def _list_unfinished_moves(
+    base: Baseline, nodes: Set[NodeId], movable: Set[SlotKey]
+) -> Iterator[str]:
+    busy: set[str] = set()
+    for node_id in filter(base.is_ready, nodes):
+        assignment = base.snapshot.assignments.get(node_id)
+        slots = [task.slot for task in (assignment.tasks if assignment else ()) if task.stop]
+        for slot in (item.task.slot for item in base.tasks_by_node[node_id]):
+            kind = base.snapshot.services[slot.service_key].spec.mode.kind
+            is_ending = kind in JOB_KINDS or kind in GLOBAL_KINDS
+            is_moving = slot in movable and not base.list_pins(slot)
+            if is_ending or is_moving or base.is_serving_without(slot, nodes):
+                slots.append(slot)
+        busy.update(service_display_name(slot.service_key) for slot in slots)
+        busy.update(f"volume {name}" for name in list_movable_volumes(base.snapshot, node_id))
+    if busy:
+        yield f"{join_truncated(sorted(busy), NAMES_SHOWN_MAX)} must still move or finish"
+
+
+def _describe_turn(base: Baseline, earlier: Set[NodeId]) -> str:
+    name = min(map(base.context.node_name, earlier))
+    return f"{name} was drained first, and counts as down until `dray node activate {name}`"
+
+
+def _list_absent_managers(
+    base: Baseline, nodes: Set[NodeId], earlier: Set[NodeId]
+) -> Iterator[str]:
+    managers = base.facts.managers
+    hosts = set(filter(None, (*managers.etcd, *managers.schedulers)))
+    if hosts.isdisjoint(nodes) or not managers.explain_no_leader(nodes | earlier):
+        return
+    if hosts & earlier:
+        yield f"the manager {_describe_turn(base, hosts & earlier)}"
+    elif len(managers.etcd) < managers.etcd_size:
+        yield "another manager is down"
+
+
+def _list_absent_peers(
+    base: Baseline, staying: Set[SlotKey], nodes: Set[NodeId], earlier: Set[NodeId]
+) -> Iterator[str]:
+    """Yield the members and replicas elsewhere that the tasks which stay must wait for."""
+    away = nodes | earlier
+    for key in sorted({slot.service_key for slot in staying}):
+        member_set = find_set(base.snapshot, key)
+        keys = member_set.services if member_set else (key,)
+        peers = [item for k in keys for item in base.list_tasks(k) if item.node_id not in nodes]
+        drained = earlier & {item.node_id for item in peers}
+        if member_set is not None:
+            subject = f"{key.project}: set {member_set.name}"
+            down = [m for m in list_down_members(base.context, member_set) if m not in staying]
+            if down:
+                yield f"{subject} waits for {member_set.format_members(down)}"
+            elif drained:
+                yield f"{subject}: {_describe_turn(base, drained)}"
+        elif peers and not any(base.is_serving_without(item.task.slot, away) for item in peers):
+            reason = _describe_turn(base, drained) if drained else "no other replica is ready"
+            yield f"{service_display_name(key)}: {reason}"

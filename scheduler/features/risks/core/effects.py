@@ -1,0 +1,235 @@
+"""Describes a planned loss as risks, one for each thing that it affects."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from dray.images import is_sent
+from dray.model import GLOBAL_KINDS, ServiceKey, SlotKey, VolumeLoss
+from dray.scheduler.features.risks.core import fixes
+from dray.scheduler.features.risks.core.losses import Baseline, Loss
+from dray.scheduler.features.volumes.core.promotion import format_seconds
+from dray.scheduler.planning.reconcile import service_display_name
+from dray.scheduler.planning.reconcile.data.copies import volume_display_name
+from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.views import Risk
+from dray.views.text import join_truncated
+
+# The severities, worst first; `Risk` defines them.
+OUTAGE: Final = "outage"
+DATA_LOSS: Final = "data-loss"
+UNKNOWN: Final = "unknown"
+DEGRADED: Final = "degraded"
+ASSUMPTION: Final = "assumption"
+INTERRUPTION: Final = "interruption"
+SEVERITIES: Final = (OUTAGE, DATA_LOSS, UNKNOWN, DEGRADED, ASSUMPTION, INTERRUPTION)
+NAMES_SHOWN_MAX: Final = 3
+
+
+def describe_loss(base: Baseline, loss: Loss) -> Iterator[Risk | None]:
+    """Yield the risks of a loss, and None for each service without one."""
+    if loss.no_leader:
+        effect = f"{loss.no_leader}: nothing is rescheduled or deployed"
+        yield Risk(loss.name, OUTAGE, "quorum", effect, fixes.suggest_managers(base, loss))
+    for project in sorted(loss.rehearsal.failed_projects):
+        effect = f"{project}: its failover cannot be planned"
+        yield Risk(loss.name, UNKNOWN, "state", effect, "dray status", project)
+    by_service: defaultdict[ServiceKey, list[SlotKey]] = defaultdict(list)
+    for slot in loss.stopped:
+        by_service[slot.service_key].append(slot)
+    sets: dict[MemberSet, None] = {}
+    used: set[str] = set()
+    for key, slots in sorted(by_service.items()):
+        slots.sort()
+        pins = {s: [p for p in base.list_pins(s) if p.node_id in loss.nodes] for s in slots}
+        used.update(pin.volume for of_slot in pins.values() for pin in of_slot)
+        if member_set := find_set(base.snapshot, key):
+            sets[member_set] = None
+        else:
+            yield _describe_service(base, loss, slots)
+            yield _describe_lost_data(base, loss, pins)
+    yield from (_describe_set(base, loss, member_set) for member_set in sets)
+    for pin in (pin for node_id in sorted(loss.nodes) for pin in base.pins_by_node[node_id]):
+        if pin.volume not in used:
+            yield _describe_idle_volume(base, loss, pin)
+
+
+def _describe_service(base: Baseline, loss: Loss, slots: Sequence[SlotKey]) -> Risk | None:
+    key, numbers = slots[0].service_key, {slot.slot for slot in slots}
+    mode = base.snapshot.services[key].spec.mode
+    down = [slot for slot in slots if slot not in loss.restarted]
+    keeps_serving = any(number not in numbers for number in base.serving[key])
+    if keeps_serving and (not down or mode.kind in GLOBAL_KINDS):
+        return None
+    name = service_display_name(key)
+    # Who gets the rest of the capacity that a preemption frees depends on timing.
+    is_racing = loss.rehearsal.evicted and not base.snapshot.services[key].spec.dray.preempt
+    if not down and (loss.rehearsal.is_split or is_racing) and loss.crowded_out:
+        severity, kind = OUTAGE, "capacity"
+        effect = f"{name} may stay down: it competes for capacity, and not all tasks fit"
+        fix = fixes.suggest_capacity(base, loss, loss.crowded_out)[1]
+    elif not down:
+        severity, kind = INTERRUPTION, "replicas"
+        effect, fix = f"{name} is down until it has restarted elsewhere", "run more replicas"
+        if base.list_pins(slots[0]) or base.snapshot.services[key].spec.dray.singleton:
+            fix = "none: it can only run on one node at a time"
+        elif mode.replicas > 1:
+            fix = "keep a ready replica elsewhere"
+    else:
+        kind, cause, fix = _explain_down(base, loss, down[0])
+        if keeps_serving or len(down) < len(slots):
+            count = f"{len(down)} of {max(mode.replicas, len(slots))} replicas"
+            severity, effect = DEGRADED, f"{name} lacks {count}: {cause}"
+        else:
+            severity, effect = OUTAGE, f"{name} is down until {loss.name} returns: {cause}"
+        if kind == "state":
+            severity, effect = UNKNOWN, f"{name} may stay down: {cause}"
+        elif kind == "volume" and _will_fail_over(base, loss, down[0]):
+            return None
+    return Risk(loss.name, severity, kind, effect, fix, key.project, (key.service,))
+
+
+def _will_fail_over(base: Baseline, loss: Loss, slot: SlotKey) -> bool:
+    """Return whether a previewed service asks for a failover, and its replicas are yet to come."""
+    spec = base.snapshot.services[slot.service_key].spec
+    is_new = base.facts.is_preview and not loss.no_leader
+    return (
+        is_new
+        and spec.dray.volume_loss_max_s > 0
+        and not all(pin.replication and pin.replication.leases for pin in base.list_pins(slot))
+    )
+
+
+def _explain_down(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str, str]:
+    """Return the kind of reason why a slot gets no running task, the reason, and the fix."""
+    record, stored = base.get_target(slot.service_key), loss.rehearsal.snapshot.volume_pins
+    if record.spec.mode.kind in GLOBAL_KINDS:
+        return "replicas", "it is ready on no other node", "let it run on another node"
+    if slot in loss.without_image:
+        image = record.spec.task.container.image.reference
+        if base.facts.images[record.local_image_names[0]].unknown - loss.nodes:
+            return "state", f"not all nodes said whether they have the image {image}", "try again"
+        fix = "load the image on the other nodes, or deploy it from a registry"
+        fix = "dray up --build" if is_sent(image) else fix
+        return "image", f"the node that takes over cannot get the image {image}", fix
+    pins = [pin for pin in base.list_pins(slot) if stored[_get_key(pin)].node_id in loss.nodes]
+    is_released = record.spec.dray.volume_loss is VolumeLoss.ACCEPT
+    if pins and not (is_released and slot in loss.rehearsal.refusals):
+        cause, fix = _describe_copies(base, loss, pins), ""
+        if obstacle := loss.obstacles.get(_get_key(pins[0])):
+            cause += f"; it would not fail over: {obstacle}"
+            fix = "remove that obstacle, until `dray volume ls` shows `failover`"
+        elif not record.spec.dray.volume_loss_max_s:
+            fix = fixes.suggest_replication(base, pins, slot.service)
+        if loss.no_leader:
+            fix = "; then ".join(filter(None, (fixes.suggest_managers(base, loss), fix)))
+        return "volume", cause, fix or "x-dray: {volume_loss: 1m} on all services that write to it"
+    if loss.no_leader:
+        cause = "no leader renews its lease" if slot in loss.fenced else "no leader reschedules it"
+        return "quorum", cause, fixes.suggest_managers(base, loss)
+    if slot in loss.rehearsal.refusals:
+        why, fix = fixes.suggest_capacity(base, loss, slot)
+        preempted = "it is preempted, and " if slot in loss.rehearsal.evicted else ""
+        return "capacity", f"{preempted}no node fits ({why})", fix
+    name = service_display_name(slot.service_key)
+    return "replicas", "no replacement would start now", f"dray explain {name}"
+
+
+def _get_key(pin: VolumePin) -> VolumeKey:
+    return VolumeKey(pin.project, pin.volume)
+
+
+def _describe_copies(base: Baseline, loss: Loss, pins: Sequence[VolumePin]) -> str:
+    """Return what is left of lost volumes: a replica, a backup or nothing."""
+    texts = []
+    for pin in pins:
+        ages_s = base.facts.replica_ages_s.get(_get_key(pin), {})
+        replicas = [(age_s, node) for node, age_s in ages_s.items() if node not in loss.nodes]
+        status = base.snapshot.backup_statuses.get(_get_key(pin))
+        if replicas:
+            age_s, holder = min(replicas)
+            left = f"a replica on {base.context.node_name(holder)}, {_format_age(age_s)} old"
+        elif status is not None and (at_s := status.backups.succeeded_unix_s):
+            age = _format_age(base.context.now_unix_s - at_s)
+            left = f"no replica, and its last backup is {age} old"
+        else:
+            left = "no replica and no backup"
+        name = volume_display_name(base.snapshot, pin).removeprefix(f"{pin.project}/")
+        texts.append(f"{'path' if name[0] == '/' else 'volume'} {name} has {left}")
+    return join_truncated(texts, NAMES_SHOWN_MAX)
+
+
+def _format_age(age_s: float) -> str:
+    units = ((86_400, "d"), (3_600, "h"), (60, "min"))
+    unit_s, unit = next((pair for pair in units if age_s >= 2 * pair[0]), (1, "s"))
+    return f"{max(0.0, age_s) / unit_s:.0f} {unit}"
+
+
+def _describe_lost_data(
+    base: Baseline, loss: Loss, pins_by_slot: Mapping[SlotKey, Sequence[VolumePin]]
+) -> Risk | None:
+    """Return the data that a service restarts without."""
+    for slot, pins in pins_by_slot.items():
+        if slot not in loss.restarted:
+            continue
+        severity, name = DATA_LOSS, service_display_name(slot.service_key)
+        paths = [path for node, path in base.anonymous_data.get(slot, ()) if node in loss.nodes]
+        if emptied := [pin for pin in pins if _get_key(pin) not in loss.failovers]:
+            effect = f"{name} restarts empty: {_describe_copies(base, loss, emptied)}"
+            fix = fixes.suggest_replication(base, emptied, slot.service)
+        elif paths:
+            effect = f"{name} restarts without the data of its anonymous volume at {min(paths)}"
+            fix = "mount a replicated volume there, or a tmpfs if the data may be lost"
+        elif pins:
+            seconds = format_seconds(max(loss.failovers[_get_key(pin)] for pin in pins))
+            effect = f"{name} fails over to a replica, and loses up to {seconds} of writes"
+            severity, fix = INTERRUPTION, "a shorter x-dray.every on its volumes loses less"
+        else:
+            continue
+        return Risk(loss.name, severity, "volume", effect, fix, slot.project, (slot.service,))
+    return None
+
+
+def _describe_idle_volume(base: Baseline, loss: Loss, pin: VolumePin) -> Risk | None:
+    """Return the risk of a volume that only jobs or stopped services use."""
+    spec = fixes.find_volume_spec(base, pin)
+    if spec is None or not pin.is_made or pin.is_removed:
+        return None
+    if base.facts.replica_ages_s.get(_get_key(pin), {}).keys() - loss.nodes:
+        return None
+    effect = f"{pin.project}: the idle {_describe_copies(base, loss, [pin])}"
+    fix = fixes.suggest_replication(base, [pin], "") or "dray volume ls shows why it has no replica"
+    return Risk(loss.name, DEGRADED, "volume", effect, fix, pin.project)
+
+
+def _describe_set(base: Baseline, loss: Loss, member_set: MemberSet) -> Risk:
+    members, project = member_set.members, member_set.project
+    lost = [member for member in members if member in loss.stopped]
+    down = [m for m in members if m not in lost and not base.is_serving_without(m, loss.nodes)]
+    left = len(members) - len(lost) - len(down)
+    services = tuple(key.service for key in member_set.services)
+    if 2 * left > len(members):
+        effect = (
+            f"{project}: the {len(members)} {member_set.name} members replicate each other, so "
+            "that a majority suffices; dray cannot know that"
+        )
+        fix = "if they do not: x-dray: {set: false}"
+        return Risk("", ASSUMPTION, "set", effect, fix, project, services)
+    verb = "is" if len(lost) == 1 else "are"
+    effect = f"{project}: {len(lost)} of {len(members)} {member_set.name} members {verb} lost"
+    effect += f", with {member_set.format_members(down)} down already" if down else ""
+    effect += ": no majority is left" if left else ""
+    returning = sum(
+        member in loss.restarted
+        and all(_get_key(pin) in loss.failovers for pin in base.list_pins(member))
+        for member in lost
+    )
+    severity = OUTAGE
+    if 2 * (left + returning) > len(members):
+        severity, effect = INTERRUPTION, f"{effect} until they have restarted elsewhere"
+    fix = fixes.suggest_spreading(base, loss, member_set)
+    return Risk(loss.name, severity, "set", effect, fix, project, services)

@@ -1,0 +1,92 @@
+"""Suggests the change that removes a risk."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dray.compose.checks.replication import find_replication_obstacle
+from dray.model import SlotKey, VolumeSpec
+from dray.scheduler.features.risks.core.losses import Baseline, Loss
+from dray.scheduler.planning.placement import RefusalReason
+from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
+from dray.scheduler.planning.reconcile.members import suggest_separation
+from dray.scheduler.store.core.records import VolumePin
+from dray.units import format_bytes, format_cpus
+from dray.views.text import pluralize
+
+
+def suggest_managers(base: Baseline, loss: Loss) -> str:
+    """Return what keeps a leader after a loss."""
+    managers = base.facts.managers
+    if len(managers.etcd) < managers.etcd_size:
+        return "start the managers that are down: dray status"
+    if None in managers.etcd:
+        return "run schedulers and etcd on more hosts"
+    if managers.etcd_size < 3:
+        return f"dray node add --manager {' '.join(['HOST'] * (3 - managers.etcd_size))}"
+    if len(loss.nodes) > 1:
+        return "spread the managers over three zones"
+    return "start the schedulers of the other managers"
+
+
+def find_volume_spec(base: Baseline, pin: VolumePin) -> VolumeSpec | None:
+    """Return a volume's declaration; None: it is a path, or one of many with one declaration."""
+    project = base.snapshot.projects.get(pin.project)
+    volumes = project.spec.volumes if project else ()
+    return next((volume for volume in volumes if volume.name == pin.volume), None)
+
+
+def suggest_replication(base: Baseline, pins: Sequence[VolumePin], service: str) -> str:
+    """Return what lets a service's data outlive its node, and the service fail over."""
+    unreplicated = []
+    for pin in pins:
+        if pin.volume.startswith("/"):
+            path = pin.volume.partition("//")[0]
+            return f"replace the bind mount {path} with a config or a replicated volume"
+        spec = find_volume_spec(base, pin)
+        if spec is None or find_replication_obstacle(spec):
+            return "dray cannot replicate this volume; run three members that replicate each other"
+        if spec.copies == 1:
+            unreplicated.append(spec.key)
+    steps = [f"x-dray: {{copies: 2}} on volume {', '.join(unreplicated)}"] if unreplicated else []
+    steps += [f"x-dray: {{volume_loss: 1m}} on {service}"] if service else []
+    return ", and ".join(steps)
+
+
+def suggest_capacity(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str]:
+    """Return why a slot fits nowhere, and a node that fits it and all that compete with it."""
+    rehearsal, spec = loss.rehearsal, base.get_target(slot.service_key).spec
+    reasons = [count.reason for count in rehearsal.refusals[slot].refusals]
+    why = ", ".join(reason.value for reason in reasons if reason is not RefusalReason.NOT_READY)
+    why = why or "no other node is ready"
+    cpu_millis, memory_bytes = loss.shortfall
+    sizes = [f"{format_cpus(cpu_millis)} CPUs"] if cpu_millis else []
+    sizes += [f"{format_bytes(memory_bytes)} of memory"] if memory_bytes else []
+    count = 1
+    if per_node := 1 if RefusalReason.PORT in reasons else spec.placement.replicas_per_node_max:
+        count = -(-len(rehearsal.refusals[slot].slots) // per_node)
+    fix = f"add {'a node' if count == 1 else pluralize(count, 'node')}"
+    fix += " in another zone" if len(loss.nodes) > 1 else ""
+    fix += f" with {' and '.join(sizes)} free" if sizes else ""
+    if spec.placement.constraints:
+        fix = f"loosen its placement constraints, or {fix} that meets them"
+    if {RefusalReason.DRAINED, RefusalReason.PAUSED}.intersection(reasons):
+        fix += ", or activate one"
+    return why, fix
+
+
+def suggest_spreading(base: Baseline, loss: Loss, member_set: MemberSet) -> str:
+    """Return the next step towards a set that keeps its majority."""
+    members = member_set.members
+    lost = [member for member in members if member in loss.stopped]
+    if len(members) == 2 and len(lost) == 1:
+        return "add a third member"
+    if 2 * len(lost) < len(members):
+        down = next(m for m in members if m not in lost and not base.is_serving_without(m, set()))
+        return f"start the members that are down: dray explain {down.project}/{down.service}"
+    if len(loss.nodes) > 1:
+        return "spread the members over three zones: dray volume move"
+    for separation in suggest_separation(base.context, member_set):
+        if separation.node_id in loss.nodes and separation.command:
+            return separation.command
+    return "add a node that can run a member, and move one there"

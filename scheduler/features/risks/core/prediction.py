@@ -1,0 +1,102 @@
+"""Predicts the risks of a cluster: what the loss of each node and each zone would take down."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator
+
+from dray.cluster.ingress import PROXY, is_public
+from dray.model import NodeCondition
+from dray.names import NodeId
+from dray.scheduler.features.risks.core.effects import (
+    ASSUMPTION,
+    NAMES_SHOWN_MAX,
+    OUTAGE,
+    SEVERITIES,
+    UNKNOWN,
+    describe_loss,
+)
+from dray.scheduler.features.risks.core.facts import list_host_names, map_nodes_by_address
+from dray.scheduler.features.risks.core.losses import Baseline, plan_loss
+from dray.scheduler.features.risks.core.rehearsal import Steps
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.views import Risk
+from dray.views.text import join_truncated
+
+
+def list_failure_domains(snapshot: Snapshot) -> dict[str, frozenset[NodeId]]:
+    """Return each node, and each zone that is neither one node nor the whole cluster, by name."""
+    zones: defaultdict[str, set[NodeId]] = defaultdict(set)
+    for node_id, record in snapshot.nodes.items():
+        zones[record.zone].add(node_id)
+    return {record.name: frozenset({node_id}) for node_id, record in snapshot.nodes.items()} | {
+        f"zone {zone}": frozenset(nodes)
+        for zone, nodes in zones.items()
+        if zone and 1 < len(nodes) < len(snapshot.nodes)
+    }
+
+
+def predict_risks(base: Baseline) -> Steps[list[Risk]]:
+    """Return the risks of losing each of the baseline's domains, worst first."""
+    risks = [*_describe_unknown_state(base)]
+    for risk in _describe_host_names(base):
+        risks.append(risk)
+        yield
+    for name, nodes in base.domains.items():
+        loss = yield from plan_loss(base, name, nodes)
+        for effect in describe_loss(base, loss):
+            risks += [effect] if effect else []
+            yield
+    return sorted(dict.fromkeys(risks), key=lambda r: (SEVERITIES.index(r.severity), r.if_lost))
+
+
+def _describe_unknown_state(base: Baseline) -> Iterator[Risk]:
+    context = base.context
+    silent = sorted(
+        record.name
+        for node_id, record in base.snapshot.nodes.items()
+        if not context.is_down(node_id)
+        and (
+            (node := context.node_observation(node_id)) is None
+            or node.condition is not NodeCondition.READY
+            or node.is_catching_up
+            or node.unreadable_report_error
+            or node.engine_unresponsive_since_unix_s
+            or node_id in context.corrupt_records.assignment_revision_by_node
+        )
+    )
+    if silent:
+        effect = f"the state of {join_truncated(silent, NAMES_SHOWN_MAX)} is unknown"
+        yield Risk("", UNKNOWN, "state", effect, "dray node ls")
+    if not base.facts.managers.is_known:
+        effect = "the managers' quorum is unknown: an etcd member is on no connected node"
+        yield Risk("", UNKNOWN, "quorum", effect, "dray status")
+    for project in context.corrupt_records.corrupt_key_by_project:
+        effect = f"{project}: one of its records cannot be read"
+        yield Risk("", UNKNOWN, "state", effect, "dray status", project)
+
+
+def _describe_host_names(base: Baseline) -> Iterator[Risk]:
+    """Yield the names that lead to no proxy after a loss, and those that cannot be checked."""
+    by_address = map_nodes_by_address(base.context.observed)
+    proxies = set[NodeId]().union(*base.serving[PROXY].values())
+    for project, host in list_host_names(base.snapshot) if PROXY in base.snapshot.services else ():
+        addresses = base.facts.addresses.get(host)
+        # Nodes advertise IPv4 addresses, and not every client has IPv6.
+        targets = {by_address.get(address) for address in addresses or () if ":" not in address}
+        nodes = set(filter(None, targets))
+        fix = "add a DNS record for another node with a proxy"
+        if not nodes or None in targets:
+            nodes, fix = proxies, "run a proxy on another node: dray ingress enable"
+            if addresses is None and is_public(host):
+                effect = f"{project}: the leader could not look up {host}"
+                yield Risk("", UNKNOWN, "host-name", effect, "check the leader's DNS", project)
+            else:
+                why = "its address is not a node's" if addresses else "the leader cannot resolve it"
+                effect = f"{project}: {host} leads to several nodes; {why}"
+                yield Risk("", ASSUMPTION, "host-name", effect, "check its DNS records", project)
+        working = nodes & proxies
+        for name, lost in base.domains.items():
+            if working <= lost and not nodes.isdisjoint(lost):
+                effect = f"{project}: {host} is unreachable: it leads to no other node with a proxy"
+                yield Risk(name, OUTAGE, "host-name", effect, fix, project)

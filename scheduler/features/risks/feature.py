@@ -1,0 +1,194 @@
+"""Serves the RPCs that predict losses, in short slices between the leader's planning rounds."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from dray.api.v1 import cluster_pb2
+from dray.errors import DrayError, InvalidRequest, NotLeader
+from dray.model import NodeCondition
+from dray.names import NodeId
+from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.access.core.visibility import find_tenant_scope
+from dray.scheduler.application.feature import Application, Feature, Handlers
+from dray.scheduler.application.rpc import Routing, Rpc
+from dray.scheduler.features.risks.core.drains import check_drain
+from dray.scheduler.features.risks.core.effects import ASSUMPTION, INTERRUPTION, UNKNOWN
+from dray.scheduler.features.risks.core.losses import Baseline
+from dray.scheduler.features.risks.core.prediction import list_failure_domains, predict_risks
+from dray.scheduler.features.risks.core.rehearsal import Steps, rehearse_deployment
+from dray.scheduler.features.risks.survey import gather_facts
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.lookup import find_node, find_project
+from dray.scheduler.state.environment import HandlerResult
+from dray.views import CheckDrainResponse, ListRisksResponse, Risk
+from dray.views.text import describe_risk
+
+TIMEOUT_S: Final = 60.0
+QUICK_TIMEOUT_S: Final = 0.3
+QUICK_TASKS_MAX: Final = 2_000  # with more, a quick prediction is not even tried
+CACHE_TTL_S: Final = 600.0
+PREVIEW_TIMEOUT_S: Final = 1.5  # a forwarded dry run has 3 s
+CONFIRMATION_S: Final = 3.0  # longer than it takes to notice that another node has gone down
+RISKS_MAX: Final = 5_000
+_PREVIEW_RISKS_MAX: Final = 10
+_CONCURRENT_PREDICTIONS_MAX: Final = 4
+_SLICE_S: Final = 0.02
+_ROUND_WAIT_MAX_S: Final = 2.0  # a round that fails does not report its end
+_T = TypeVar("_T")
+
+
+class RiskHandlers(Handlers):
+    """The predictions of one scheduler."""
+
+    def __init__(self, app: Application) -> None:
+        super().__init__(app)
+        self._slice_lock = asyncio.Lock()
+        self._admission = asyncio.Semaphore(_CONCURRENT_PREDICTIONS_MAX)
+        self._cached: tuple[float, list[Risk]] | None = None
+
+    @Rpc("ListRisks", Right.READ, Routing.LEADER, forward_timeout_s=TIMEOUT_S + 3)
+    async def list_risks(self, request: cluster_pb2.ListRisksRequest) -> HandlerResult:
+        """Return what the loss of each node and each zone would take down."""
+        state, now_s = self._states.current(), self._environment.clock.monotonic_s()
+        if request.project:
+            find_project(state.snapshot, request.project)
+        tenant = find_tenant_scope(state.snapshot, request.header.caller)
+
+        def is_wanted(project: str) -> bool:
+            return request.project in ("", project) and (not tenant or tenant.has_project(project))
+
+        risks, age_s = None, 0.0
+        if not request.is_quick or state.task_index.task_count <= QUICK_TASKS_MAX:
+            with contextlib.suppress(TimeoutError):
+                timeout_s = QUICK_TIMEOUT_S if request.is_quick else TIMEOUT_S
+                async with asyncio.timeout(timeout_s), self._admission:
+                    base = await self._survey(self._build_context(state), is_wanted)
+                    risks = await self._run(predict_risks(base))
+        if risks is not None:
+            self._cached = self._cached if request.project or tenant else (now_s, risks)
+        elif request.is_quick and self._cached and now_s - self._cached[0] < CACHE_TTL_S:
+            age_s, risks = now_s - self._cached[0], self._cached[1]
+        else:
+            risks = [Risk("", UNKNOWN, "state", "the prediction took too long", "dray risks")]
+        risks = [risk for risk in risks if not risk.project or is_wanted(risk.project)]
+        reply = ListRisksResponse(
+            risks=tuple(risks[:RISKS_MAX]),
+            is_safe=not any(map(_is_lasting, risks)),
+            omitted=max(0, len(risks) - RISKS_MAX),
+            age_s=age_s,
+        )
+        return HandlerResult(reply, state)
+
+    @Rpc("CheckDrain", Right.INSPECT, Routing.LEADER, forward_timeout_s=TIMEOUT_S + 3)
+    async def check_drain(self, request: cluster_pb2.CheckDrainRequest) -> HandlerResult:
+        """Return whether drained nodes may be switched off now."""
+        if not request.nodes:
+            raise InvalidRequest("name at least one node", context={"field": "nodes"})
+        reply = await self._check_nodes(request.nodes)
+        if request.is_quick:
+            reply = replace(reply, is_safe=False)
+        elif reply.is_drained and not reply.waits:
+            await self._environment.clock.sleep(CONFIRMATION_S)
+            first, reply = reply, await self._check_nodes(request.nodes)
+            if first.is_safe != reply.is_safe and not reply.waits:
+                reply = replace(reply, is_safe=False, waits=("the cluster is changing",))
+        return HandlerResult(reply, self._states.current())
+
+    async def _check_nodes(self, names: Sequence[str]) -> CheckDrainResponse:
+        state = self._states.current()
+        nodes = frozenset(find_node(state.snapshot, name).node_id for name in set(names))
+        label = ", ".join(sorted(state.snapshot.nodes[node_id].name for node_id in nodes))
+        base = await self._survey(self._build_context(state), lambda _: True, {label: nodes})
+        return await self._run(check_drain(base))
+
+    async def preview_risks(self, state: ClusterState, project: str) -> list[str]:
+        """Return warnings about the risks that a project would have in the state of a dry run."""
+        if len(state.snapshot.nodes) < 2:
+            return []  # everything depends on the only node
+        try:
+            async with asyncio.timeout(PREVIEW_TIMEOUT_S):
+                context = self._build_context(state)
+                columns = ClusterViewBuilder(self._environment.placement_rules)
+                after = await self._run(rehearse_deployment(context, columns, project))
+                context = PlanningContext(
+                    after.snapshot, after.observed, state.now_unix_s, context.ids, after.tasks
+                )
+                keys = (key for key in after.tasks if key.project == project)
+                used = {item.node_id for key in keys for item in after.tasks.tasks_of_service(key)}
+                domains = list_failure_domains(after.snapshot)
+                if after.tasks.task_count > QUICK_TASKS_MAX:
+                    domains = {name: nodes for name, nodes in domains.items() if nodes <= used}
+                base = await self._survey(context, lambda p: p == project, domains, is_preview=True)
+                risks = await self._run(predict_risks(base))
+        except (TimeoutError, DrayError):
+            return [f"its risks are unknown; after deploying, run `dray risks -p {project}`"]
+        texts = [
+            describe_risk(risk)
+            for risk in filter(_is_lasting, risks)
+            if risk.project == project or (not risk.project and risk.severity == UNKNOWN)
+        ]
+        more = len(texts) - _PREVIEW_RISKS_MAX
+        return texts[:_PREVIEW_RISKS_MAX] + ([f"{more} more risks"] if more > 0 else [])
+
+    def _build_context(self, state: ClusterState) -> PlanningContext:
+        memory = state.leader_state
+        if memory is None:
+            raise NotLeader("there is no leader to plan with", hint="try again in a moment")
+        nodes = dict(memory.observed.nodes)
+        for node_id, node in nodes.items():
+            if node_id in memory.silent_nodes and node.condition is NodeCondition.READY:
+                nodes[node_id] = replace(node, condition=NodeCondition.UNKNOWN)
+            elif node.anonymous_volumes:  # no failover depends on them, and each plan sorts them
+                nodes[node_id] = replace(node, anonymous_volumes={})
+        observed, ids = replace(memory.observed, nodes=nodes), self._environment.ids
+        return PlanningContext(state.snapshot, observed, state.now_unix_s, ids, state.task_index)
+
+    async def _survey(
+        self,
+        context: PlanningContext,
+        is_wanted: Callable[[str], bool],
+        domains: Mapping[str, frozenset[NodeId]] | None = None,
+        *,
+        is_preview: bool = False,
+    ) -> Baseline:
+        domains = list_failure_domains(context.snapshot) if domains is None else domains
+        base = Baseline(context, domains, self._environment.placement_rules)
+        await self._run(base.index_tasks())
+        base.facts = await gather_facts(self._app, base, is_wanted, is_preview=is_preview)
+        return base
+
+    async def _run(self, steps: Steps[_T]) -> _T:
+        """Run a computation while no round does: threads share the GIL, so it would slow one."""
+        clock, idle = self._environment.clock, self._environment.between_rounds
+
+        def advance() -> list[_T]:
+            end_s = clock.monotonic_s() + _SLICE_S
+            try:
+                next(steps)
+                while idle.is_set() and clock.monotonic_s() < end_s:
+                    next(steps)
+            except StopIteration as end:
+                return [end.value]
+            return []
+
+        while True:
+            async with self._slice_lock:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(_ROUND_WAIT_MAX_S):
+                        await idle.wait()
+                if results := await asyncio.to_thread(advance):
+                    return results[0]
+
+
+def _is_lasting(risk: Risk) -> bool:
+    return risk.severity not in (ASSUMPTION, INTERRUPTION)
+
+
+RISKS: Final = Feature(handlers=(RiskHandlers,))

@@ -1,0 +1,15 @@
+"""`dray risks` predicts what a power cut takes down; `benchmarks.risks` runs 1,000 clusters."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.simulation.scheduler.losses import compare_losses
+
+
+@pytest.mark.parametrize("number", range(6))
+def test_no_outage_is_missed(number):
+    """Each node and zone of a random cluster loses power."""
+    result = compare_losses(number)
+    assert result.counts["node losses"] >= 3
+    assert not [error for error in result.errors if error.startswith("missed outages")]
