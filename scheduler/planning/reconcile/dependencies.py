@@ -21,8 +21,9 @@ from dray.model import (
     Health,
     ServiceKey,
     ServiceRecord,
+    SlotKey,
 )
-from dray.scheduler.planning.reconcile.data.member_sets import find_set
+from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_member_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.views import RolloutState
@@ -114,7 +115,7 @@ def _first_unmet_dependency(
             is_ordered = key.service not in record.spec.task.lenders
             if deployed is not None and is_ordered and not _is_ordered_by_set(context, record, key):
                 reason = _describe_pending_update(context, other, dependency, deployed)
-            if not reason and not via:
+            if not (reason or via or _may_lack_quorum(context, record, key)):
                 reason = _describe_unmet_condition(context, key, dependency)
             if not (reason or via or is_update) and deployed is not None:
                 reason = _describe_starting_replicas(context, key, dependency)
@@ -132,6 +133,17 @@ def _is_ordered_by_set(context: PlanningContext, record: ServiceRecord, other: S
     options, tasks = snapshot.services[other].spec.dray.member_set, _live_tasks(context, key)
     is_up = bool(tasks) and all(map(context.is_task_serving, tasks))
     return not is_up or bool(options and options.primary_command)
+
+
+def _may_lack_quorum(context: PlanningContext, record: ServiceRecord, other: ServiceKey) -> bool:
+    """Return whether a dependency may be unhealthy because it misses this member and its data."""
+    member, snapshot = SlotKey(record.project, record.spec.name, 1), context.snapshot
+    member_set = find_set(snapshot, member.service_key)
+    if member_set is None or member_set != find_set(snapshot, other):
+        return False
+    attempts = filter(None, map(context.latest_attempt, _live_tasks(context, other)))
+    is_unhealthy = any(attempt.health is Health.UNHEALTHY for attempt in attempts)
+    return is_unhealthy and bool(list_member_pins(snapshot, member))
 
 
 def _transitive_dependencies(

@@ -410,3 +410,18 @@ def test_a_declaration_that_cannot_hold_is_refused(service):
     result = load_service(**service)
     assert isinstance(result, Rejected)
     assert "x-dray.set" in result.problems[0].path
+
+
+def test_a_stopped_set_starts_although_its_first_member_needs_the_others():
+    """It was healthy alone only before they joined."""
+    services = as_services(2)
+    services["m2"]["depends_on"] = {"m1": {"condition": "service_healthy"}}
+    cluster = Cluster(services)
+    cluster.apply(as_services(2, deploy={"replicas": 0}))
+    cluster.run(5)
+    cluster.is_well = lambda _: len(cluster.tasks()) == 2
+    cluster.apply(services)
+    cluster.run(30)
+    assert cluster.locate().keys() == {1}
+    cluster.run(40)
+    assert cluster.locate().keys() == {1, 2}
