@@ -1,0 +1,1 @@
+"""Runs clustered software through updates, drains and power cuts."""
