@@ -391,7 +391,7 @@ def _export_resources(task: TaskTemplate) -> _Config:
 
 
 def _export_extensions(extensions: ServiceExtensions) -> _Config:
-    exported = _export_fields(extensions, "affinities", "run", "has_swarm_defaults")
+    exported = _export_fields(extensions, "affinities", "run", "has_swarm_defaults", "member_set")
     if "preempt" in exported:  # needs an explicit priority
         exported["priority"] = extensions.priority
     for key, is_anti in (("affinity", False), ("anti_affinity", True)):
@@ -407,7 +407,11 @@ def _export_extensions(extensions: ServiceExtensions) -> _Config:
     )
     if extensions.canary is not None and extensions.canary.is_blue_green:
         exported |= {"canary": None, "blue_green": True}
-    return _drop_empty(exported)
+    exported = _drop_empty(exported)
+    if options := extensions.member_set:
+        keys = _drop_empty({"name": options.name, "primary": list(options.primary_command)})
+        exported["set"] = not options.is_denied and (keys or True)
+    return exported
 
 
 def _export_affinity(rule: Affinity) -> _Config:

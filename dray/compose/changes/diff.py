@@ -30,6 +30,7 @@ from dray.model import (
     PublishMode,
     ServiceExtensions,
     ServiceSpec,
+    SetOptions,
     VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
@@ -169,6 +170,7 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "labels": "deploy.labels",
     "dray.affinities": "x-dray.affinity",
     "dray.failover_delay_s": "x-dray.failover_delay",
+    "dray.member_set": "x-dray.set",
     "dray.schedule_timezone": "x-dray.schedule.timezone",
     "dray.volume_loss_max_s": "x-dray.volume_loss",
     "dray": "x-dray",
@@ -367,7 +369,7 @@ def _diff_values(
     """
     if old == new:
         return
-    if dataclasses.is_dataclass(old) and type(old) is type(new):
+    if dataclasses.is_dataclass(old) and type(old) is type(new) and type(old) is not SetOptions:
         for model_field in filter(attrgetter("compare"), dataclasses.fields(old)):
             below = f"{field}.{model_field.name}".lstrip(".")
             yield from _diff_values(
@@ -445,6 +447,11 @@ def _format_value(value: Any) -> str:
             return _format_port(value)
         case IngressRoute():
             return _format_route(value)
+        case SetOptions():
+            text = "false" if value.is_denied else value.name or "true"
+            text += (
+                f" (primary: {' '.join(value.primary_command)})" if value.primary_command else ""
+            )
         case None:
             return ""
         case enum.Enum():

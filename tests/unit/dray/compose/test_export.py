@@ -8,6 +8,7 @@ import pytest
 
 from dray.compose import Loaded, LoadRequest, Rejected, load
 from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
+from dray.compose.changes.diff import diff_projects
 from dray.compose.export import HIDDEN_VALUE_PLACEHOLDER, export_project, hide_sensitive_values
 from dray.model import ImagePin, ProjectSpec
 from tests.builders import a_service
@@ -173,3 +174,16 @@ def test_a_file_with_hidden_values_cannot_be_deployed(text: str, values: list[st
     assert HIDDEN_VALUE_PLACEHOLDER in printed
     assert [value for value in values if value in printed] == []
     assert isinstance(load_text(printed), Rejected)
+
+
+@pytest.mark.parametrize(
+    ("value", "shown"),
+    [("false", "false"), ("true", "true"), ("kv", "kv"), ("{primary: [id]}", "true (primary: id)")],
+)
+def test_a_set_is_exported_and_compared_as_it_is_written(value: str, shown: str) -> None:
+    """Its model has other fields than its key."""
+    text = "services: {web: {image: web, x-dray: {set: %s}}}"
+    project = load_project(text % value)
+    assert load_project(dump_config_yaml(export_project(project))) == project
+    [change] = diff_projects(load_project(text % "old"), project).services[0].changes
+    assert (change.path, change.after) == ("services.web.x-dray.set", shown)
