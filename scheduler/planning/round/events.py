@@ -106,6 +106,8 @@ def task_action_events(
     """Yield the events of steps that were carried out."""
     snapshot = round_plan.snapshot
     homes = anonymous_volume_nodes(snapshot, round_plan.observed, round_plan.plan)
+    checks = round_plan.observed.image_checks or {}
+    role_failures = {need.role_of: check.failure for need, check in checks.items()}
     for step in done:
         yield from _list_hook_failures(round_plan, step)
         added = next((edit.node_id for edit in step.edits if isinstance(edit, AddTaskEdit)), None)
@@ -135,6 +137,11 @@ def task_action_events(
         yield EventDraft(
             EventKind.TASK, EventLevel.INFO, subject, f"{message}: {reason}", reason, fields
         )
+        if task_id and (failure := role_failures.get(task_id)):
+            message = f"{subject} was stopped although {failure}"
+            yield EventDraft(
+                EventKind.TASK, EventLevel.WARNING, subject, message, "primary unknown", fields
+            )
         nodes = homes.get(action.slot, ())
         if added is not None and nodes and added != nodes[0]:
             yield _volume_left_behind_event(snapshot, action.slot, added, nodes)

@@ -57,8 +57,7 @@ class SetBudget:
             else:
                 reason = self._claim(item)
             if reason:
-                failure = f" ({role.failure})" if role and role.failure else ""
-                waits[item.task.slot] = f"{SET_WAIT_PREFIX}{self._set.name}: {reason}{failure}"
+                waits[item.task.slot] = f"{SET_WAIT_PREFIX}{self._set.name}: {reason}"
         return waits
 
     def _claim(self, item: AssignedTask) -> str:
@@ -72,8 +71,7 @@ class SetBudget:
                 other for other in (self._changing if is_broken else self._down) if other != slot
             ]
             if len(down) >= budget:
-                hint = "" if all(map(self._is_returning, down)) else BUDGET_HINT
-                return f"{self._set.format_members(down)} must serve first{hint}"
+                return f"{self._set.format_members(down)} must serve first{self._advise(down)}"
             drained = [] if is_broken or slot in self._drained else list(self._drained)
             if len({*down, *drained}) >= budget:
                 node = context.node_name(self._drained[drained[0]])
@@ -81,6 +79,17 @@ class SetBudget:
                 return f"{name} is on a drained node; to go on, run `dray node activate {node}`"
         self._down[slot] = self._changing[slot] = None
         return ""
+
+    def _advise(self, down: list[SlotKey]) -> str:
+        """Return how a user ends the wait for some members; empty: it ends by itself."""
+        services = self._context.snapshot.services
+        stopped = next((m for m in down if services[m.service_key].spec.is_stopped), None)
+        if stopped is None and all(map(self._is_returning, down)):
+            return ""
+        start = f" (`dray start {stopped.project}/{stopped.service}`)" if stopped else ""
+        if self._set.is_presumed:
+            return f"{start}; if they are independent, add `x-dray: {{set: false}}`"
+        return f"{start}{BUDGET_HINT}"
 
     def _is_returning(self, member: SlotKey) -> bool:
         tasks = list_member_tasks(self._context, member)

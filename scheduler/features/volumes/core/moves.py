@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 from dray.errors import FailedPrecondition, NotFound
@@ -158,6 +159,24 @@ def _check_can_start(
             f"{name} could not start after the move: {unplaced.explanation}",
             hint=f"choose another node; to move it anyway, run `dray stop {name}` first",
         )
+
+
+def describe_moved_member(snapshot: Snapshot, key: VolumeKey) -> Iterator[str]:
+    """Yield what the end of a move does not imply: that its member serves, or is apart."""
+    pin = snapshot.volume_pins.get(key)
+    for service in sorted(list_services(snapshot, key)):
+        if pin is None or (member_set := find_set(snapshot, service)) is None:
+            continue
+        name = f"{service.project}/{service.service}"
+        if not snapshot.services[service].spec.is_stopped:
+            yield f"{name} has yet to start there: see `dray ps -p {service.project}`"
+        together = [
+            member
+            for member in member_set.members
+            if any(other.node_id == pin.node_id for other in list_member_pins(snapshot, member))
+        ]
+        if len(together) > 1:
+            yield f"{member_set.format_members(together)} of set {member_set.name} share that node"
 
 
 def check_placement(

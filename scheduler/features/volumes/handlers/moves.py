@@ -23,7 +23,11 @@ from dray.scheduler.features.volumes.core.intents import (
     choose_destination,
     find_transfer_source,
 )
-from dray.scheduler.features.volumes.core.moves import check_move, move_volume
+from dray.scheduler.features.volumes.core.moves import (
+    check_move,
+    describe_moved_member,
+    move_volume,
+)
 from dray.scheduler.features.volumes.core.operations import (
     READING_KINDS,
     Kind,
@@ -79,15 +83,16 @@ class MoveHandlers(VolumeHandlers):
 
         if await self._calls.find_earlier_reply(request) is None:
             await self._calls.store(request, draft)
-        leftover = ""
+        warnings: tuple[str, ...] = ()
         if not request.write.dry_run:
             ended = await self._calls.watch(
                 key,
                 request_id_of(request.write),
                 lambda progress: emit(TransferVolumeResponse(progress=progress)),
             )
-            leftover = ended.problem
-        emit(TransferVolumeResponse(ResponseHeader(warnings=(leftover,) if leftover else ())))
+            notes = describe_moved_member(self._environment.mirror.snapshot, key)
+            warnings = tuple(filter(None, (ended.problem, *notes)))
+        emit(TransferVolumeResponse(ResponseHeader(warnings=warnings)))
 
     @Rpc("CancelVolumeOperation", Right.DEPLOY, Routing.LEADER)
     async def cancel_operation(

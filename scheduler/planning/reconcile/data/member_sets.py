@@ -41,11 +41,18 @@ _COMPARED_MAX: Final = 32  # networks, and data paths, of one service
 
 @dataclass(frozen=True)
 class MemberSet:
-    """Two or more members, sorted, including stopped ones; `name` is unique in the project."""
+    """The members of one clustered program.
+
+    Attributes:
+        name: Unique in the project.
+        members: Two or more, sorted, including stopped ones.
+        is_presumed: They may well be independent: nothing but their program connects them.
+    """
 
     project: str
     name: str
     members: tuple[SlotKey, ...]
+    is_presumed: bool = False
 
     def __hash__(self) -> int:
         return hash((self.project, self.name))
@@ -157,7 +164,22 @@ def _find_sets(snapshot: Snapshot, records: Sequence[ServiceRecord]) -> Iterator
             for number in range(_count_members(record))
         )
         if len(members) > 1:
-            yield MemberSet(group[0].project, name, tuple(members))
+            yield MemberSet(group[0].project, name, tuple(members), not _are_related(group))
+
+
+def _are_related(group: Sequence[ServiceRecord]) -> bool:
+    """Return whether services are declared a set, are numbered alike, or one names another."""
+    names = {record.spec.name for record in group}
+    if len({re.sub("[0-9]+|[-_][a-z]$", "", name) for name in names}) == 1:
+        return True
+    for spec in (record.spec for record in group):
+        container = spec.task.container
+        texts = (*(container.command or ()), *(v.value or "" for v in container.environment))
+        words = {word for text in texts for word in re.findall(r"[\w-]+", text)}
+        words -= {spec.name, get_image_name(container)}  # `postgres` is also a user
+        if spec.dray.member_set or not names.isdisjoint(words):
+            return True
+    return False
 
 
 def _get_declared_name(record: ServiceRecord) -> str:

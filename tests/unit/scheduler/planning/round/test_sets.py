@@ -12,7 +12,7 @@ from dray.compose import Rejected
 from dray.errors import FailedPrecondition
 from dray.model import AttemptReport, AttemptState, Availability, Health, NodeCondition
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
-from dray.scheduler.features.volumes.core.moves import check_move
+from dray.scheduler.features.volumes.core.moves import check_move, describe_moved_member
 from dray.scheduler.planning.rebalance import moves
 from dray.scheduler.planning.reconcile import (
     DeleteVerdict,
@@ -24,6 +24,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.members import describe_shared_nodes
+from dray.scheduler.planning.round.events import task_action_events
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.stop_gate import is_budget_wait
 from dray.scheduler.planning.round.transactions import step_batches
@@ -70,7 +71,7 @@ class Cluster(Leader):
         self.primary, self.lost, self.has_health_check = 0, set(), True
         self.is_well = lambda task: True
         self.has_crashed = lambda task: False
-        self.stops, self.down_max = [], 0
+        self.stops, self.down_max, self.events, self.role_failure = [], 0, [], ""
         for number, zone in enumerate(zones, 1):
             self.edit_node(node_id(number), labels=(("zone", zone),))
         for number in paused:
@@ -147,9 +148,12 @@ class Cluster(Leader):
             )
             primaries = {task.task_id for task in tasks if number_of(task) == self.primary}
             self.checks |= {
-                need: ImageCheck(is_primary=need.role_of in primaries)
+                need: ImageCheck(
+                    need.role_of and self.role_failure, is_primary=need.role_of in primaries
+                )
                 for need in planned.image_needs
             }
+            self.events += [event.message for event in task_action_events(planned, planned.steps)]
             self.store(planned)
         return list(planned.wait_by_slot.values())
 
@@ -248,6 +252,7 @@ def test_members_on_one_node_stay_and_are_reported(form):
     [text] = cluster.describe_sharing()
     assert text.endswith("dray volume move shop/d3 n2; dray volume move shop/d2 n3")
     move = cluster.observe().nodes, VolumeKey("shop", "d3"), node_id(2)
+    assert list(describe_moved_member(cluster.snapshot, move[1]))[-1].endswith("share that node")
     assert check_move(cluster.snapshot, *move, may_stop_member=True).name == "d3"
     with pytest.raises(FailedPrecondition, match="uses the volume"):
         check_move(cluster.snapshot, *move)
@@ -302,7 +307,7 @@ def test_a_stopped_member_is_down_if_it_has_run(has_run):
     stopped = {"m3": as_services(deploy={"replicas": 0})["m3"]}
     cluster = Cluster(as_services() | ({} if has_run else stopped))
     cluster.apply(as_services(image="db:2") | stopped)
-    cluster.run(30)
+    assert any("dray start shop/m3" in wait for wait in cluster.run(30)) is has_run
     assert cluster.stops == ([3] if has_run else [1, 2])
 
 
@@ -425,3 +430,29 @@ def test_a_stopped_set_starts_although_its_first_member_needs_the_others():
     assert cluster.locate().keys() == {1}
     cluster.run(40)
     assert cluster.locate().keys() == {1, 2}
+
+
+@both_forms
+def test_a_failing_primary_command_is_reported_with_each_stop(form):
+    """The update goes on."""
+    cluster = Cluster(form())
+    cluster.role_failure = "it was not found"
+    cluster.apply(form(image="db:2", **PRIMARY))
+    cluster.run()
+    assert sum("stopped although it was not found" in text for text in cluster.events) == 3
+
+
+@pytest.mark.parametrize(
+    ("name", "keys", "is_presumed"),
+    [
+        ("m2", {}, False),
+        ("q2", {}, True),
+        ("q2", {"environment": {"PEER": "tcp://m1:1"}}, False),
+        ("q2", {"x-dray": {"set": True}}, False),
+    ],
+)
+def test_a_set_is_only_presumed_if_nothing_else_connects_its_services(name, keys, is_presumed):
+    """A cache and a queue may both be Redis."""
+    services = as_services(2)
+    [member_set] = list_sets(Cluster({"m1": services["m1"], name: services["m2"] | keys}).snapshot)
+    assert member_set.is_presumed is is_presumed

@@ -14,13 +14,12 @@ from dray.scheduler.features.volumes.core.backups.volumes import (
     find_policy_volume,
     refuse_if_per_replica,
 )
-from dray.scheduler.features.volumes.core.moves import move_volume
+from dray.scheduler.features.volumes.core.moves import check_move
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.builders import a_slot, a_snapshot, a_task, node_id
 from tests.unit.dray.compose.test_export import load_project
 from tests.unit.scheduler.commands.test_backup_policies import Shop
-from tests.unit.scheduler.commands.test_ownership import call_as
 
 VOLUMES = """
 services:
@@ -115,7 +114,9 @@ def test_the_key_of_per_replica_volumes_is_refused_with_their_names():
         refuse_if_per_replica(snapshot, find_policy_volume(snapshot, "shop", "data"))
 
 
-def test_a_refused_move_names_the_restore():
-    """The volume exists, although the project declares only its template."""
-    with pytest.raises(FailedPrecondition, match="restore shop/data-2 --at latest --node n3"):
-        move_volume(deploy(VOLUMES, NODE_BY_VOLUME), "shop", "data-2", "n3", call_as("root"))
+def test_the_volume_of_a_stopped_replica_moves():
+    """It exists, although the project declares only its template."""
+    snapshot, key = deploy(VOLUMES, NODE_BY_VOLUME), VolumeKey("shop", "data-2")
+    with pytest.raises(FailedPrecondition, match="uses the volume"):  # it has a second one
+        check_move(snapshot, {}, key, node_id(3), may_stop_member=True)
+    assert check_move(replace(snapshot, assignments={}), {}, key, node_id(3)).name == "data-2"
