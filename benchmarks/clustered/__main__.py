@@ -49,11 +49,7 @@ def disturb(cluster: Cluster, trials: list[Trial], step: str) -> None:
         case "restart":
             run_each(trials, Trial.restart)
         case "drain":
-            try:
-                cluster.dray("node", "drain", "--wait", host.name)
-            finally:  # after a refusal too, to see whether it was right
-                cluster.reboot(host)
-                cluster.retry("node", "activate", host.name)
+            drain_and_reboot(cluster, trials, host)
         case "cut-one":
             host.power_off()
             time.sleep(OFF_S)
@@ -72,6 +68,21 @@ def disturb(cluster: Cluster, trials: list[Trial], step: str) -> None:
                 cluster.boot(host)
         case "restore":
             restore_example(cluster, trials[0])
+
+
+def drain_and_reboot(cluster: Cluster, trials: list[Trial], host: Host) -> None:
+    """Reboot even if the drain calls that unsafe: the gap shows whether it was right."""
+    try:
+        cluster.dray("node", "drain", "--wait", host.name)
+    except Failed as error:
+        named = [trial for trial in trials if f"{host.name}, {trial.case.project}:" in str(error)]
+        if not named:
+            raise
+        for trial in named:
+            trial.facts["called_unsafe"] = True
+    finally:
+        cluster.reboot(host)
+        cluster.retry("node", "activate", host.name)
 
 
 def restore_example(cluster: Cluster, trial: Trial) -> None:
