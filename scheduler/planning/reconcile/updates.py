@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
+from dray.cluster.crash_loops import is_looping
 from dray.model import (
     TERMINAL_ATTEMPT_STATES,
     AttemptReport,
@@ -97,8 +98,14 @@ def _with_role(
 ) -> SlotRolloutStatus:
     if view.old_revision is None or view.has_new_task:
         return view
-    role = check_role(context, items[0])
-    return replace(view, is_member=True, is_primary=role.is_primary if role else None)
+    role, attempt = check_role(context, items[0]), context.latest_attempt(items[0])
+    is_crashing = attempt is not None and is_looping(attempt, context.now_unix_s)
+    return replace(
+        view,
+        needs_repair=view.needs_repair or is_crashing,
+        is_member=True,
+        is_primary=role.is_primary if role else None,
+    )
 
 
 def confirm_reports(

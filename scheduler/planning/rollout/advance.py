@@ -225,6 +225,7 @@ def _start_rollout(
         record.revision,
         now_unix_s,
         canary=CanaryVerdict(1) if by_degrees else None,
+        broken_slots=tuple(n for n, view in slots.items() if view.is_member and view.needs_repair),
     )
 
 

@@ -1,9 +1,10 @@
 """Decides for the stop gate whether a set can spare a member now.
 
 - A member that serves waits while another one is down, or on a drained node, which may reboot.
-- An unhealthy member cannot wait for that, since the update may be its repair. But it may only
-  lack the member that is being replaced, so it waits for that replacement.
-- A member whose container does not run waits for nothing.
+- So does one that has broken during an update: it may only lack its quorum, or have rebooted, and
+  its old revision may be all that works.
+- One that was broken before cannot wait for that, since the update may be its repair. While its
+  container runs, it waits only for a replacement in progress.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from dray.scheduler.planning.reconcile.members import (
     list_down_members,
     list_member_tasks,
 )
+from dray.views import RolloutState
 
 SET_WAIT_PREFIX: Final = "set "
 BUDGET_HINT: Final = "; to go on without that, raise x-dray.unavailable_max"
@@ -38,6 +40,9 @@ class SetBudget:
         self._is_any_serving = any(map(context.is_task_serving, tasks))
         self._down = dict.fromkeys(list_down_members(context, member_set))
         self._changing = dict.fromkeys(item.task.slot for item in tasks if self._is_changing(item))
+        slots = (context.assigned_tasks.get(key, {}) for key in member_set.services)
+        assigned = {items[0].task.slot for by_number in slots for items in by_number.values()}
+        self._surplus = sorted(assigned.difference(member_set.members))
         self._drained = {i.task.slot: i.node_id for i in tasks if context.is_drained(i.node_id)}
 
     def admit(self, tasks: Iterable[AssignedTask], *, are_others_due: bool) -> dict[SlotKey, str]:
@@ -65,13 +70,15 @@ class SetBudget:
         context, slot = self._context, item.task.slot
         attempt = context.latest_attempt(item)
         budget = max(1, context.snapshot.services[slot.service_key].spec.dray.unavailable_max or 1)
-        is_broken = context.observed.is_task_broken(item.task.task_id)
-        if attempt is None or attempt.state is AttemptState.RUNNING:
+        is_broken = self._needs_repair(item)
+        if not is_broken or (attempt is not None and attempt.state is AttemptState.RUNNING):
             down = [
                 other for other in (self._changing if is_broken else self._down) if other != slot
             ]
             if len(down) >= budget:
-                return f"{self._set.format_members(down)} must serve first{self._advise(down)}"
+                return self._describe_wait(down)
+            if self._surplus and not self._down:
+                return f"{self._set.format_members(self._surplus)} must stop first"
             drained = [] if is_broken or slot in self._drained else list(self._drained)
             if len({*down, *drained}) >= budget:
                 node = context.node_name(self._drained[drained[0]])
@@ -80,20 +87,32 @@ class SetBudget:
         self._down[slot] = self._changing[slot] = None
         return ""
 
-    def _advise(self, down: list[SlotKey]) -> str:
-        """Return how a user ends the wait for some members; empty: it ends by itself."""
-        services = self._context.snapshot.services
-        stopped = next((m for m in down if services[m.service_key].spec.is_stopped), None)
-        if stopped is None and all(map(self._is_returning, down)):
-            return ""
-        start = f" (`dray start {stopped.project}/{stopped.service}`)" if stopped else ""
-        if self._set.is_presumed:
-            return f"{start}; if they are independent, add `x-dray: {{set: false}}`"
-        return f"{start}{BUDGET_HINT}"
+    def _needs_repair(self, item: AssignedTask) -> bool:
+        """Return whether a task is broken, and already was when its update began."""
+        context, key = self._context, item.task.slot.service_key
+        rollout, newest = context.snapshot.rollouts.get(key), context.snapshot.services[key]
+        was_well = (
+            rollout is not None
+            and rollout.state is RolloutState.RUNNING
+            and context.are_revisions_equivalent(key, rollout.to_revision, newest.revision)
+            and item.task.slot.slot not in rollout.broken_slots
+        )
+        return not was_well and context.observed.is_task_broken(item.task.task_id)
 
-    def _is_returning(self, member: SlotKey) -> bool:
-        tasks = list_member_tasks(self._context, member)
-        return member in self._changing or any(map(self._context.is_task_serving, tasks))
+    def _describe_wait(self, down: list[SlotKey]) -> str:
+        """Return the wait for some members, and how to end it unless it ends by itself."""
+        context, names = self._context, self._set.format_members(down)
+        others = [member for member in down if member not in self._changing]
+        text = f"{names} must serve first"
+        if not others:
+            return text
+        if all(any(map(context.is_task_serving, list_member_tasks(context, m))) for m in others):
+            return f"{names} must stay healthy for a while first"
+        stopped = [m for m in down if context.snapshot.services[m.service_key].spec.is_stopped]
+        text += f" (`dray start {stopped[0].project}/{stopped[0].service}`)" if stopped else ""
+        if self._set.is_presumed:
+            return f"{text}; if they are independent, add `x-dray: {{set: false}}`"
+        return f"{text}{BUDGET_HINT}"
 
     def _is_changing(self, item: AssignedTask) -> bool:
         """Return whether a task stops for a successor, or is a successor that still starts."""

@@ -476,6 +476,7 @@ class RolloutVerdict:
         message: One sentence on its progress, or on why it stopped.
         canary: How it moves the traffic; None: task by task.
         is_proven: A new task has outlived `monitor_s`.
+        broken_slots: Members of a set that were broken before it began.
     """
 
     service: ServiceKey
@@ -488,6 +489,7 @@ class RolloutVerdict:
     message: str = ""
     canary: CanaryVerdict | None = None
     is_proven: bool = False
+    broken_slots: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1113,6 +1113,7 @@ class RolloutVerdict(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     CANARY_FIELD_NUMBER: _builtins.int
     IS_PROVEN_FIELD_NUMBER: _builtins.int
+    BROKEN_SLOTS_FIELD_NUMBER: _builtins.int
     state: _cluster_pb2.RolloutState.ValueType
     """How far it is."""
     from_revision: _builtins.int
@@ -1141,6 +1142,10 @@ class RolloutVerdict(_message.Message):
     def canary(self) -> Global___CanaryVerdict:
         """How it moves the traffic; absent: task by task."""
 
+    @_builtins.property
+    def broken_slots(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """Members of a set that were broken before it began."""
+
     def __init__(
         self,
         *,
@@ -1154,10 +1159,11 @@ class RolloutVerdict(_message.Message):
         message: _builtins.str = ...,
         canary: Global___CanaryVerdict | None = ...,
         is_proven: _builtins.bool = ...,
+        broken_slots: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "canary", b"canary", "failed_slots", b"failed_slots", "from_revision", b"from_revision", "is_proven", b"is_proven", "message", b"message", "service", b"service", "started_unix_s", b"started_unix_s", "state", b"state", "to_revision", b"to_revision"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batches", b"batches", "broken_slots", b"broken_slots", "canary", b"canary", "failed_slots", b"failed_slots", "from_revision", b"from_revision", "is_proven", b"is_proven", "message", b"message", "service", b"service", "started_unix_s", b"started_unix_s", "state", b"state", "to_revision", b"to_revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -456,3 +456,25 @@ def test_a_set_is_only_presumed_if_nothing_else_connects_its_services(name, keys
     services = as_services(2)
     [member_set] = list_sets(Cluster({"m1": services["m1"], name: services["m2"] | keys}).snapshot)
     assert member_set.is_presumed is is_presumed
+
+
+@both_forms
+def test_members_that_break_during_an_update_keep_their_revision(form):
+    """They lack their quorum, or have rebooted. The update goes on once they are back."""
+    cluster = Cluster(form())
+    cluster.apply(form(image="db:2"))
+    cluster.run(3)
+    cluster.is_well = lambda _: False
+    cluster.run(40)
+    assert cluster.stops == [1]
+    cluster.is_well = lambda _: True
+    cluster.run(30)
+    assert cluster.stops == [1, 2, 3]
+
+
+def test_an_update_waits_for_a_member_that_is_scaled_away():
+    """It may be handing its data over."""
+    cluster = Cluster(as_replicas(4))
+    cluster.apply(as_replicas(3, environment={"A": "1"}))
+    cluster.run(30)
+    assert (cluster.stops, cluster.down_max) == ([4, 1, 2, 3], 1)
