@@ -49,7 +49,9 @@ class NodeHandlers(Handlers):
             node=state.node_view(record),
             orphans=memory.orphans.get(record.node_id, ()) if memory else (),
             evidence=tuple(finding for finding in evidence if finding.target == record.node_id),
-            replicated_volumes=list_movable_volumes(state.snapshot, record.node_id),
+            replicated_volumes=list_movable_volumes(
+                state.snapshot, record.node_id, is_leaving=True
+            ),
         )
         return HandlerResult(reply, state)
 

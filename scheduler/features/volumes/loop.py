@@ -42,7 +42,7 @@ from dray.scheduler.features.volumes.rounds import find_due_time, run_round
 from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.features.volumes.steps.replicas import inspect_replicas
 from dray.scheduler.features.volumes.term import Change
-from dray.scheduler.planning.replication.drains import explain_immovable
+from dray.scheduler.planning.replication.drains import explain_immovable, list_drain_targets
 from dray.scheduler.planning.replication.groups import ServiceImage, VolumeGroup, list_group_images
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.volume_records import VolumeOperation
@@ -311,6 +311,8 @@ class ReplicationLoop:
             name = "converting again" if explain_failed_conversion(group) else "converting"
             return name, partial(self._convert, group)
         if view.is_drained(group.node_id):
+            if group.holders and not list_drain_targets(view.snapshot, group):
+                return "", None
             return "leaving its drained node", partial(self._move, group, None)
         if target := promotion.find_rebalancing_target(view, group):
             return "rebalancing", partial(self._move, group, target)

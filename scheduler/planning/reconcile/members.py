@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.crash_loops import is_looping
 from dray.model import Availability, Health, ServiceKey, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
@@ -50,7 +51,7 @@ def _is_reliable(context: PlanningContext, item: AssignedTask) -> bool:
     attempt, node = context.latest_attempt(item), context.node_observation(item.node_id)
     if item.task.stop or attempt is None or not context.is_task_serving(item):
         return False
-    if node and node.engine_unresponsive_since_unix_s:
+    if (node and node.engine_unresponsive_since_unix_s) or is_looping(attempt, context.now_unix_s):
         return False
     spec = context.snapshot.services[item.task.slot.service_key].spec
     # Without a health check, only time shows that it has joined the others.

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks, list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.replication.remains import list_anonymous_paths
@@ -17,25 +18,39 @@ def list_drain_moves(view: ReplicationView) -> Iterator[PlannedAction]:
     for group in list_groups(view.snapshot):
         if not (view.is_drained(group.node_id) and view.is_connected(group.node_id)):
             continue
-        targets = [node for node in group.holders if not view.explain_unsuitable(group, node)]
-        for task in list_group_tasks(view.snapshot, group) if targets and _can_move(group) else ():
+        holders = list_drain_targets(view.snapshot, group)
+        targets = [node for node in holders if not view.explain_unsuitable(group, node)]
+        for task in (
+            list_group_tasks(view.snapshot, group)
+            if targets and not explain_immovable(group)
+            else ()
+        ):
             names = view.name_of(group.node_id), view.name_of(targets[0])
             reason = "its node is drained; it pauses while its volumes move"
             yield PlannedAction(PlannedActionKind.MOVE, task.slot, *names, reason)
 
 
-def list_movable_volumes(snapshot: Snapshot, node_id: NodeId) -> tuple[str, ...]:
-    """Return the volumes that a drain of a node has yet to move."""
+def list_movable_volumes(
+    snapshot: Snapshot, node_id: NodeId, *, is_leaving: bool = False
+) -> tuple[str, ...]:
+    """Return the volumes that a drain of a node has yet to move.
+
+    With `is_leaving`, also those of members that a drain leaves, and a user has to move.
+    """
     return tuple(
         volume.display_name
         for group in list_groups(snapshot)
-        if group.node_id == node_id and _can_move(group)
+        if group.node_id == node_id
+        and (group.holders if is_leaving else list_drain_targets(snapshot, group))
+        and not explain_immovable(group)
         for volume in group.volumes
     )
 
 
-def _can_move(group: VolumeGroup) -> bool:
-    return bool(group.holders) and not explain_immovable(group)
+def list_drain_targets(snapshot: Snapshot, group: VolumeGroup) -> list[NodeId]:
+    """Return the holders that a group may move to: a member stays rather than join its peers."""
+    peers = [node for key in group.services for node in list_peer_nodes(snapshot, key)]
+    return [node for node in group.holders if peers.count(node) <= peers.count(group.node_id)]
 
 
 def explain_immovable(group: VolumeGroup) -> str:

@@ -24,13 +24,14 @@ from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.members import describe_shared_nodes
+from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.planning.round.events import task_action_events
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.stop_gate import is_budget_wait
 from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.volume_records import VolumeOperation
+from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import RebalanceGoal
 from tests.builders import EPOCH, a_record, node_id
 from tests.unit.dray.compose.project.test_as_docker_takes_it import loaded
@@ -478,3 +479,16 @@ def test_an_update_waits_for_a_member_that_is_scaled_away():
     cluster.apply(as_replicas(3, environment={"A": "1"}))
     cluster.run(30)
     assert (cluster.stops, cluster.down_max) == ([4, 1, 2, 3], 1)
+
+
+@pytest.mark.parametrize("has_peer", [True, False])
+def test_a_drain_moves_a_replicated_member_only_to_a_node_without_another(monkeypatch, has_peer):
+    """Otherwise a round of reboots would leave all members on one node."""
+    monkeypatch.setitem(VOLUMES, "d1", {"name": "d1", "x-dray": {"copies": 2}})
+    cluster = Cluster(as_services(), nodes=4, paused=(4,))
+    key, pins = VolumeKey("shop", "d1"), cluster.snapshot.volume_pins
+    state = VolumeReplication(True, (cluster.locate()[2] if has_peer else node_id(4),))
+    pin = replace(pins[key], is_made=True, replication=state)
+    snapshot = replace(cluster.snapshot, volume_pins=pins | {key: pin})
+    assert list_movable_volumes(snapshot, pin.node_id) == (() if has_peer else ("shop/d1",))
+    assert list_movable_volumes(snapshot, pin.node_id, is_leaving=True) == ("shop/d1",)
