@@ -672,15 +672,20 @@ def _build_service_result(
     return _build_address_result(keys, addresses, matches)
 
 
+def _match_tasks(entry: ServiceEntry, text: str, asker: DnsClient) -> list[ServiceMatch]:
+    """Select the served endpoints; a member gets all its peers, whose health may depend on it."""
+    views = _endpoints_for_name(entry, text, asker)
+    groups = [views]
+    is_own = entry.key == ServiceKey(asker.project, asker.service)
+    if is_own and any(is_member(view.endpoint) for view in views):
+        groups = [tuple(group) for _, group in itertools.groupby(views, lambda v: v.endpoint.slot)]
+    return [ServiceMatch(entry.key, "", _select_endpoints(entry, group, asker)) for group in groups]
+
+
 def _build_tasks_result(
     entries: list[ServiceEntry], text: str, asker: DnsClient, keys: set[str]
 ) -> LookupResult:
-    matches = [
-        ServiceMatch(
-            entry.key, "", _select_endpoints(entry, _endpoints_for_name(entry, text, asker), asker)
-        )
-        for entry in entries
-    ]
+    matches = [match for entry in entries for match in _match_tasks(entry, text, asker)]
     if asker == HOST_CLIENT:  # the ingress proxy balances over these; containers look for peers
         matches = [dataclasses.replace(m, selection=prefer_own_zone(m.selection)) for m in matches]
     addresses = [

@@ -95,6 +95,18 @@ def test_several_replicas_keep_the_vip():
     assert all(world.addresses(name, an_asker()) == [ADDRESS] for name in REPLICA_NAMES)
 
 
+def test_members_discover_unready_peers():
+    """Other clients get only the healthy ones."""
+    world = World()
+    publish(world, replicas=2, health=Health.STARTING)
+    world.publish("c", WEB, an_endpoint(2, NEW_ADDRESS), vip=VIP)
+    assert world.addresses("tasks.web", an_asker()) == [NEW_ADDRESS]
+    assert world.addresses("tasks.web", replace(an_asker(), service="web")) == [
+        ADDRESS,
+        NEW_ADDRESS,
+    ]
+
+
 def test_names_outlast_gossip_and_a_reboot():
     """They end when the leader no longer lists the member."""
     world, before, after = World(), KnownMembers(), KnownMembers()
