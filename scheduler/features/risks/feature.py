@@ -117,9 +117,7 @@ class RiskHandlers(Handlers):
                 context = self._build_context(state)
                 columns = ClusterViewBuilder(self._environment.placement_rules)
                 after = await self._run(rehearse_deployment(context, columns, project))
-                context = PlanningContext(
-                    after.snapshot, after.observed, state.now_unix_s, context.ids, after.tasks
-                )
+                context = after.build_context()
                 keys = (key for key in after.tasks if key.project == project)
                 used = {item.node_id for key in keys for item in after.tasks.tasks_of_service(key)}
                 domains = list_failure_domains(after.snapshot)

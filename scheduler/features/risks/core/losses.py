@@ -50,6 +50,7 @@ from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 
+_PENDING_SLOTS_MAX: Final = 1_000  # of one service
 _PHASES_MAX: Final = 6  # different failover delays that are planned one after another
 
 
@@ -59,6 +60,7 @@ class Baseline:
     Attributes:
         domains: The groups of nodes whose loss is planned, by name.
         plain_groups: The services without data, a gang or a change in progress.
+        settled: The state once the pending tasks have taken their capacity.
         serving: The nodes on which each slot serves, by service and slot number.
     """
 
@@ -71,6 +73,7 @@ class Baseline:
         """Keep the state; run `index_tasks` and set `facts` before planning a loss."""
         self.context, self.domains, self.snapshot = context, domains, context.snapshot
         self.facts = Facts()
+        self.settled = context
         self._large_domains = [nodes for nodes in domains.values() if len(nodes) > 1]
         self.anonymous_data: dict[SlotKey, list[tuple[NodeId, str]]] = {}
         self.columns = ClusterViewBuilder(rules)
@@ -83,7 +86,7 @@ class Baseline:
 
     def index_tasks(self) -> Steps[None]:
         """Find the tasks that should run, and those that serve."""
-        context = self.context
+        context, pending = self.context, Rehearsal(self.context, self.columns)
         for key in self.snapshot.services:
             record = self.get_target(key)
             image = record.local_image_names[0]
@@ -96,7 +99,14 @@ class Baseline:
                 if context.is_task_serving(item) or (is_asleep and self.is_ready(item.node_id)):
                     self.serving[key].setdefault(item.task.slot.slot, set()).add(item.node_id)
                     self.image_users[key.project, image].add(item.node_id)
+            if record.spec.mode.kind is ServiceModeKind.REPLICATED:
+                held = context.assigned_tasks.get(key, {})
+                count = min(record.spec.mode.replicas, len(held) + _PENDING_SLOTS_MAX)
+                vacant = (number for number in range(1, count + 1) if number not in held)
+                pending.missing.update(SlotKey(key.project, key.service, n) for n in vacant)
             yield
+        yield from pending.settle()
+        self.settled = context if pending.evicted else pending.build_context()
         self.volume_groups = list_groups(self.snapshot)
         for pin in local_volume_pins(context, self.snapshot.volume_pins):
             self.pins_by_node[pin.node_id].append(pin)
@@ -119,7 +129,7 @@ class Baseline:
     @cached_property
     def headroom(self) -> Headroom:
         """The free capacity."""
-        return Headroom(self.columns.current_view(self.snapshot, self.context.observed))
+        return Headroom(self.columns.current_view(self.settled.snapshot, self.settled.observed))
 
     def outlives_any_loss(self, nodes: Set[NodeId]) -> bool:
         """Return whether one of these nodes is left, whichever domain is lost."""
@@ -191,7 +201,7 @@ class Loss:
 
 def plan_loss(base: Baseline, name: str, nodes: frozenset[NodeId]) -> Steps[Loss]:
     """Return what the leader would do if these nodes lost power now, and stayed off."""
-    rehearsal = Rehearsal(base.context, base.columns)
+    rehearsal = Rehearsal(base.settled, base.columns)
     loss = Loss(name, nodes, base.facts.managers.explain_no_leader(nodes), rehearsal)
     for node_id in sorted(nodes):
         for slot in (item.task.slot for item in base.tasks_by_node[node_id]):

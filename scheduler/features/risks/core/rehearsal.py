@@ -36,7 +36,8 @@ from dray.scheduler.store.core.snapshot import VolumeKey
 _T = TypeVar("_T")
 Steps: TypeAlias = Generator[None, None, _T]
 ROUNDS_MAX: Final = 8  # preemptions, sidecars and shared volumes each take another round
-_STEP_SERVICES_MAX: Final = 40  # or one project
+_UNSPLIT_SERVICES_MAX: Final = 50
+_PART_SERVICES_MAX: Final = 8  # a real round that begins shares the GIL with the rest of one part
 
 
 def run_steps(steps: Steps[_T]) -> _T:
@@ -113,8 +114,12 @@ class Rehearsal:
 
     def _split_scope(self, slots: Set[SlotKey]) -> Iterator[frozenset[ServiceKey]]:
         batch: list[ServiceKey] = []
-        for key in sorted({slot.service_key for slot in slots}):
-            if len(batch) >= _STEP_SERVICES_MAX and key.project != batch[-1].project:
+        keys = sorted({slot.service_key for slot in slots})
+        for key in keys:
+            is_full = len(keys) > _UNSPLIT_SERVICES_MAX and len(batch) >= _PART_SERVICES_MAX
+            project = self.snapshot.projects.get(key.project)
+            is_gang = project is not None and project.spec.gang
+            if is_full and not (is_gang and key.project == batch[-1].project):
                 yield frozenset(batch)
                 batch, self.is_split = [], True
             batch.append(key)
@@ -180,6 +185,12 @@ class Rehearsal:
         if isinstance(attempts, ChainMap):
             started, attempts = {**attempts.maps[0], **started}, attempts.maps[1]
         self.observed = replace(self.observed, attempts=ChainMap(started, attempts))
+
+    def build_context(self) -> PlanningContext:
+        """Return the state after all rounds so far."""
+        self.apply_steps()
+        now_unix_s, ids = self._context.now_unix_s, self._context.ids
+        return PlanningContext(self.snapshot, self.observed, now_unix_s, ids, self.tasks)
 
     def store_assignments(self, assignments: Mapping[NodeId, Assignment]) -> None:
         """Replace the assignments of all nodes."""
