@@ -19,7 +19,9 @@ import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
+from multiprocessing import get_context
 from pathlib import Path
 
 from benchmarks.planning import GIB, a_node_info, all_ready, an_etcd, apply_all, projects
@@ -37,10 +39,11 @@ REPEATS = 5
 def measure_accuracy(seeds):
     """Return the counts of all clusters, and print each wrong prediction."""
     counts = Counter()
-    for result in map(compare_losses, seeds):
-        counts.update(result.counts)
-        for error in result.errors:
-            print(error, file=sys.stderr, flush=True)
+    with ProcessPoolExecutor(mp_context=get_context("spawn")) as pool:
+        for result in pool.map(compare_losses, reversed(seeds)):
+            counts.update(result.counts)
+            for error in result.errors:
+                print(error, file=sys.stderr, flush=True)
     return dict(sorted(counts.items()))
 
 

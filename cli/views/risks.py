@@ -34,7 +34,9 @@ class RisksView:
         """Yield the lines below the table."""
         risks = self.reply.risks
         if self.reply.is_safe:
-            yield "no lasting outage if any one node or zone is lost"
+            yield "no lasting outage if any one node or zone is lost" + _describe_proviso(
+                self.reply
+            )
         brief = {(r.project, r.services) for r in risks if r.severity == "interruption"}
         if brief and not self.with_interruptions:
             count = pluralize(len(brief), "service")
@@ -51,13 +53,18 @@ class RisksView:
         return {"is_safe": self.reply.is_safe, "risks": risks, "omitted": self.reply.omitted}
 
 
+def _describe_proviso(reply: ListRisksResponse) -> str:
+    count = sum(risk.severity == "assumption" for risk in reply.risks)
+    return f", on {pluralize(count, 'unchecked assumption')}" if count else ""
+
+
 def summarize_risks(reply: ListRisksResponse | None) -> str:
     """Return the line of `dray status`; None stands for no response."""
     if reply is None:
         return "not known: `dray risks`"
     age = f" (as of {reply.age_s:.0f} s ago)" if reply.age_s else ""
     if reply.is_safe:
-        return f"no lasting outage if one node or zone is lost{age}"
+        return f"no lasting outage if one node or zone is lost{_describe_proviso(reply)}{age}"
     known = [risk for risk in reply.risks if risk.severity in ("outage", "data-loss", "degraded")]
     if not known:
         return summarize_risks(None)

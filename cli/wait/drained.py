@@ -145,8 +145,8 @@ async def wait_until_safe(
     for risk in reply.risks:
         if risk.severity in (*_HARMFUL_SEVERITIES, "degraded"):
             context.warn(describe_risk(risk))
-        elif risk.kind == "set" and reply.is_safe:
-            context.warn(f"assumed for {risk.effect}")
+        elif risk.severity == "assumption" and reply.is_safe:
+            context.warn(f"assumed for {risk.effect} ({risk.fix})")
     if reply.is_safe:
         print(f"{subject}: safe to switch off", file=context.out)
         return ExitCode.CONVERGED

@@ -89,13 +89,14 @@ def test_data_outlives_its_node(lab_factory):
         shop = Shop(made)
         shop.up()
         shop.append("plain")
+        assert "x-dray: {copies: 2} on volume data" in shop.dray("risks")
         shop.up("volume_loss: 1m", "copies: 2, every: 5s")
         first = shop.wait_until_armed()
         shop.wait_for_words("plain")
 
         shop.append("drained")
-        shop.dray("node", "drain", first.name)
-        wait_for(lambda: not list_writers(first), "the service leaves", deadline_s=60.0)
+        shop.dray("node", "drain", "--wait", first.name)
+        assert not list_writers(first)
         shop.wait_for_words("plain", "drained")
         # Its only replica is on the drained node, where the service could not start.
         assert not shop.volumes()["data"]["replication"]["is_failover_armed"]

@@ -68,7 +68,8 @@ def _describe_service(base: Baseline, loss: Loss, slots: Sequence[SlotKey]) -> R
     name = service_display_name(key)
     # Who gets the rest of the capacity that a preemption frees depends on timing.
     is_racing = loss.rehearsal.evicted and not base.snapshot.services[key].spec.dray.preempt
-    if not down and (loss.rehearsal.is_split or is_racing) and loss.crowded_out:
+    needs_restart = not keeps_serving and len(down) < len(slots)
+    if needs_restart and (loss.rehearsal.is_split or is_racing) and loss.crowded_out:
         severity, kind = OUTAGE, "capacity"
         effect = f"{name} may stay down: it competes for capacity, and not all tasks fit"
         fix = fixes.suggest_capacity(base, loss, loss.crowded_out)[1]
@@ -214,8 +215,8 @@ def _describe_set(base: Baseline, loss: Loss, member_set: MemberSet) -> Risk:
     services = tuple(key.service for key in member_set.services)
     if 2 * left > len(members):
         effect = (
-            f"{project}: the {len(members)} {member_set.name} members replicate each other, so "
-            "that a majority suffices; dray cannot know that"
+            f"{project}: the {len(members)} {member_set.name} members replicate each other and "
+            "fail over by themselves; dray cannot know that"
         )
         fix = "if they do not: x-dray: {set: false}"
         return Risk("", ASSUMPTION, "set", effect, fix, project, services)
@@ -232,4 +233,6 @@ def _describe_set(base: Baseline, loss: Loss, member_set: MemberSet) -> Risk:
     if 2 * (left + returning) > len(members):
         severity, effect = INTERRUPTION, f"{effect} until they have restarted elsewhere"
     fix = fixes.suggest_spreading(base, loss, member_set)
+    if down or len(members) == 2:
+        fix += "; if they need no majority: x-dray: {set: false}"
     return Risk(loss.name, severity, "set", effect, fix, project, services)

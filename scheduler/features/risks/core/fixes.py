@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from dray.compose.checks.replication import find_replication_obstacle
 from dray.model import SlotKey, VolumeSpec
@@ -13,6 +14,12 @@ from dray.scheduler.planning.reconcile.members import suggest_separation
 from dray.scheduler.store.core.records import VolumePin
 from dray.units import format_bytes, format_cpus
 from dray.views.text import pluralize
+
+_ONE_AT_A_TIME: Final = "take one node down at a time"
+
+
+def _is_zone(loss: Loss) -> bool:
+    return loss.name.startswith("zone ")
 
 
 def suggest_managers(base: Baseline, loss: Loss) -> str:
@@ -25,7 +32,7 @@ def suggest_managers(base: Baseline, loss: Loss) -> str:
     if managers.etcd_size < 3:
         return f"dray node add --manager {' '.join(['HOST'] * (3 - managers.etcd_size))}"
     if len(loss.nodes) > 1:
-        return "spread the managers over three zones"
+        return "spread the managers over three zones" if _is_zone(loss) else _ONE_AT_A_TIME
     return "start the schedulers of the other managers"
 
 
@@ -66,7 +73,7 @@ def suggest_capacity(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, st
     if per_node := 1 if RefusalReason.PORT in reasons else spec.placement.replicas_per_node_max:
         count = -(-len(rehearsal.refusals[slot].slots) // per_node)
     fix = f"add {'a node' if count == 1 else pluralize(count, 'node')}"
-    fix += " in another zone" if len(loss.nodes) > 1 else ""
+    fix += " in another zone" if _is_zone(loss) else ""
     fix += f" with {' and '.join(sizes)} free" if sizes else ""
     if spec.placement.constraints:
         fix = f"loosen its placement constraints, or {fix} that meets them"
@@ -80,12 +87,14 @@ def suggest_spreading(base: Baseline, loss: Loss, member_set: MemberSet) -> str:
     members = member_set.members
     lost = [member for member in members if member in loss.stopped]
     if len(members) == 2 and len(lost) == 1:
-        return "add a third member"
+        return "add a third member, with automatic failover"
     if 2 * len(lost) < len(members):
         down = next(m for m in members if m not in lost and not base.is_serving_without(m, set()))
-        return f"start the members that are down: dray explain {down.project}/{down.service}"
+        verb = "start" if base.snapshot.services[down.service_key].spec.is_stopped else "explain"
+        return f"start the members that are down: dray {verb} {down.project}/{down.service}"
     if len(loss.nodes) > 1:
-        return "spread the members over three zones: dray volume move"
+        fix = "spread the members over three zones: dray volume move VOLUME NODE"
+        return fix if _is_zone(loss) else _ONE_AT_A_TIME
     for separation in suggest_separation(base.context, member_set):
         if separation.node_id in loss.nodes and separation.command:
             return separation.command

@@ -185,7 +185,7 @@ def test_images(holders, unknown, expected):
 def test_sets():
     """Only a lost majority is an outage, and members that are down count."""
     assert "volume move shop/etcd2 n3" in Cluster().run_set(1, 1, 2).predict()["n1 outage set"]
-    assert Cluster().run_set(1, 2).predict()["n2 outage set"] == "add a third member"
+    assert Cluster().run_set(1, 2).predict()["n2 outage set"].startswith("add a third member")
     cluster = Cluster().run_set(1, 2, 3)
     assert set(cluster.predict()) == {"assumption set"}
     cluster.conditions[3] = NodeCondition.UNKNOWN
