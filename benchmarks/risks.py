@@ -130,7 +130,7 @@ def main():
     else:
         figures |= measure_accuracy(range(given.first_seed, given.first_seed + given.clusters))
     print(json.dumps(figures, indent=2))
-    sys.exit(any(figures.get(f"{scope} missed outages") for scope in ("node", "zone")))
+    sys.exit(any(map(figures.get, ("node missed outages", "zone missed outages", "broken runs"))))
 
 
 if __name__ == "__main__":

@@ -42,8 +42,8 @@ from tests.simulation.scheduler.loop import UNIX_AT_START_S, run_virtual
 from tests.simulation.scheduler.node import SimNode
 from tests.simulation.scheduler.world import SchedulerWorld
 
-REACTION_S = 100  # an election, the wait for many lost nodes, and the grace of a lost volume
-ZONE_REACTION_S = 240
+REACTION_S = 80  # an election, the wait for many lost nodes, and the grace of a lost volume
+ZONE_REACTION_S = 210
 _IN_ZONE_A = PlacementConstraint("node.labels.zone", ConstraintOp.EQUAL, "a")
 _APART = Affinity(AffinityTarget.SERVICE, "web", anti=True, required=True)
 _OPTIONS = {
@@ -87,8 +87,9 @@ class LossWorld(SchedulerWorld):
             record = replace(decode_as(item, NodeRecord), labels=(("zone", zone),))
             self._write(Put(item.key, encode(record)))
         for name in (*self.members, *self.draw.sample(list(_OPTIONS), self.draw.randint(3, 8))):
-            self._write(Put(keys.service_key(a_key(name)), encode(a_record(self._draw_spec(name)))))
-        await asyncio.sleep(12)
+            key, value = a_key(name), encode(a_record(self._draw_spec(name)))
+            self._write(Put(keys.service_key(key), value), Put(keys.revision_key(key, 1), value))
+        await asyncio.sleep(6)
         trouble, last = self.draw.random(), len(self.nodes)
         if trouble < 0.1:
             self.drain(last, Availability.DRAIN)
@@ -163,7 +164,9 @@ async def _lose(seed, numbers, loop):
     await world.deploy()
     risks, before = world.predict(), world.count_running()
     world.cut_power(numbers)
-    for second in range(ZONE_REACTION_S if len(numbers) > 1 else REACTION_S):
+    zone = [node for n, node in world.nodes.items() if world.zones[n] == world.zones[numbers[0]]]
+    is_zone_lost = len(zone) > 1 and not any(node.has_power for node in zone)
+    for second in range(ZONE_REACTION_S if is_zone_lost else REACTION_S):
         await asyncio.sleep(1)
         world.data.expire_leases()
         has_store = any(item.is_alive and not item.way.is_cut for item in world.schedulers)
@@ -171,14 +174,16 @@ async def _lose(seed, numbers, loop):
             break
     after = world.count_running()
     world.end()
-    return risks, before, after
+    return risks, before, after, world.broken
 
 
 def compare_losses(seed):
     """Lose each node and each zone of a seed's cluster, each time in a new run of it."""
     result = Comparison()
     for name, numbers in run_virtual(partial(_list_losses, seed)).items():
-        risks, before, after = run_virtual(partial(_lose, seed, numbers))
+        risks, before, after, broken = run_virtual(partial(_lose, seed, numbers))
+        result.counts["broken runs"] += bool(broken)
+        result.errors += [f"broken run: {text}, seed {seed}" for text in broken[:1]]
         predicted = {
             "set" if risk.kind == "set" else (*risk.services, "leader")[0]: risk.severity
             for risk in risks

@@ -12,4 +12,4 @@ def test_no_outage_is_missed(number):
     """Each node and zone of a random cluster loses power; 16 and 453 race after a preemption."""
     result = compare_losses(number)
     assert result.counts["node losses"] >= 3
-    assert not [error for error in result.errors if error.startswith("missed outages")]
+    assert not [error for error in result.errors if error.startswith(("missed out", "broken"))]

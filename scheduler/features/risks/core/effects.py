@@ -48,7 +48,8 @@ def describe_loss(base: Baseline, loss: Loss) -> Iterator[Risk | None]:
         pins = {s: [p for p in base.list_pins(s) if p.node_id in loss.nodes] for s in slots}
         used.update(pin.volume for of_slot in pins.values() for pin in of_slot)
         if member_set := find_set(base.snapshot, key):
-            sets[member_set] = None
+            if any(slot in member_set.members for slot in slots):  # not only surplus replicas
+                sets[member_set] = None
         else:
             yield _describe_service(base, loss, slots)
             yield _describe_lost_data(base, loss, pins)

@@ -275,10 +275,11 @@ def _restart_in_headroom(base: Baseline, loss: Loss) -> bool:
 def _plan_failover(base: Baseline, loss: Loss) -> Steps[None]:
     """Plan at each time at which a service fails over: the earlier ones get the free capacity."""
     rehearsal, delays_s = loss.rehearsal, set[float]()
+    zone = _find_lost_zone(base, loss.nodes)
     for key in {slot.service_key for slot in rehearsal.missing}:
         options = base.snapshot.services[key].spec.dray
         delay_s = base.snapshot.cluster.choose_failover_delay_s(
-            options.failover_delay_s, is_zone_cut_off=len(loss.nodes) > 1
+            options.failover_delay_s, is_zone_cut_off=bool(zone)
         )
         delays_s.add(SINGLETON_FAILOVER_WAIT_S if options.singleton else delay_s)
         if options.volume_loss is VolumeLoss.ACCEPT:
@@ -288,11 +289,19 @@ def _plan_failover(base: Baseline, loss: Loss) -> Steps[None]:
     groups = [g for g in base.volume_groups if g.node_id in loss.nodes and g.loss_max_s]
     for delay_s in sorted(delays_s)[-_PHASES_MAX:]:
         has_expired = delay_s >= SINGLETON_FAILOVER_WAIT_S
-        rehearsal.switch_off(loss.nodes, delay_s + 0.001, has_lease_expired=has_expired)
+        rehearsal.switch_off(loss.nodes, delay_s + 0.001, zone, has_lease_expired=has_expired)
         while groups and delay_s >= WRITE_LEASE_S:
             _promote_replica(base, loss, groups.pop())
             yield
         yield from rehearsal.settle()
+
+
+def _find_lost_zone(base: Baseline, lost: Set[NodeId]) -> str:
+    """Return the zone of several nodes that has none left, and so gets the zone delay; or ""."""
+    zone = base.snapshot.nodes[min(lost)].zone
+    nodes = [key for key, record in base.snapshot.nodes.items() if zone and record.zone == zone]
+    is_lost = len(nodes) > 1 and all(key in lost or base.context.is_down(key) for key in nodes)
+    return zone if is_lost else ""
 
 
 def _promote_replica(base: Baseline, loss: Loss, group: VolumeGroup) -> None:

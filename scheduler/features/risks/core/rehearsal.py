@@ -75,13 +75,15 @@ class Rehearsal:
         self._context, self._columns = context, columns
         self._unapplied: list[AssignmentStep] = []  # most losses need no second round
 
-    def switch_off(self, node_ids: Set[NodeId], since_s: float, *, has_lease_expired: bool) -> None:
-        """Make nodes down since so many seconds; several count as a zone."""
+    def switch_off(
+        self, node_ids: Set[NodeId], since_s: float, zone: str, *, has_lease_expired: bool
+    ) -> None:
+        """Make nodes down since so many seconds, together with a zone if one is named."""
         down = NodeObservation(
             NodeCondition.DOWN,
             self._context.now_unix_s - since_s,
             has_singleton_lease_expired=has_lease_expired,
-            cut_off_zone="zone" if len(node_ids) > 1 else "",
+            cut_off_zone=zone,
         )
         nodes = dict(self.observed.nodes)
         for node_id in node_ids:
