@@ -40,7 +40,7 @@ def measure_accuracy(seeds):
     """Return the counts of all clusters, and print each wrong prediction."""
     counts = Counter()
     with ProcessPoolExecutor(mp_context=get_context("spawn")) as pool:
-        for result in pool.map(compare_losses, reversed(seeds)):
+        for result in pool.map(compare_losses, seeds):
             counts.update(result.counts)
             for error in result.errors:
                 print(error, file=sys.stderr, flush=True)

@@ -7,9 +7,9 @@ import pytest
 from tests.simulation.scheduler.losses import compare_losses
 
 
-@pytest.mark.parametrize("number", [0, 1, 2, 16, 453])
+@pytest.mark.parametrize("number", [0, 1, 16, 243, 453])
 def test_no_outage_is_missed(number):
-    """Each node and zone of a random cluster loses power; 16 and 453 race after a preemption."""
+    """Each node and zone of a random cluster loses power; the last three preempt tasks."""
     result = compare_losses(number)
     assert result.counts["node losses"] >= 3
     assert not [error for error in result.errors if error.startswith(("missed out", "broken"))]

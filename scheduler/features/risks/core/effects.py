@@ -109,6 +109,9 @@ def _will_fail_over(base: Baseline, loss: Loss, slot: SlotKey) -> bool:
 def _explain_down(base: Baseline, loss: Loss, slot: SlotKey) -> tuple[str, str, str]:
     """Return the kind of reason why a slot gets no running task, the reason, and the fix."""
     record, stored = base.get_target(slot.service_key), loss.rehearsal.snapshot.volume_pins
+    if slot in loss.exposed and loss.crowded_out:
+        fix = fixes.suggest_capacity(base, loss, loss.crowded_out)[1]
+        return "capacity", "it may be preempted, and not all tasks fit", fix
     if record.spec.mode.kind in GLOBAL_KINDS:
         return "replicas", "it is ready on no other node", "let it run on another node"
     if slot in loss.without_image:
@@ -234,6 +237,8 @@ def _describe_set(base: Baseline, loss: Loss, member_set: MemberSet) -> Risk:
     if 2 * (left + returning) > len(members):
         severity, effect = INTERRUPTION, f"{effect} until they have restarted elsewhere"
     fix = fixes.suggest_spreading(base, loss, member_set)
-    if down or len(members) == 2:
+    if not (loss.exposed.isdisjoint(lost) and loss.rehearsal.evicted.isdisjoint(lost)):
+        fix = "raise their x-dray.priority, so that no member is preempted"
+    elif down or len(members) == 2:
         fix += "; if they need no majority: x-dray: {set: false}"
     return Risk(loss.name, severity, "set", effect, fix, project, services)

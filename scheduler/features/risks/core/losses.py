@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -178,6 +178,7 @@ class Loss:
         stopped: The slots whose tasks stop, also on other nodes.
         restarted: Those that run again.
         fenced: Those on other nodes that stop because a lease expires.
+        exposed: Those on other nodes that may be preempted, depending on timing.
         without_image: Those that get a node which cannot get their image.
         failovers: The seconds of writes that each volume loses as it fails over.
         obstacles: Why replicated volumes do not fail over.
@@ -192,6 +193,7 @@ class Loss:
     stopped: set[SlotKey] = field(default_factory=set)
     restarted: set[SlotKey] = field(default_factory=set)
     fenced: set[SlotKey] = field(default_factory=set)
+    exposed: set[SlotKey] = field(default_factory=set)
     without_image: set[SlotKey] = field(default_factory=set)
     failovers: dict[VolumeKey, float] = field(default_factory=dict)
     obstacles: dict[VolumeKey, str] = field(default_factory=dict)
@@ -227,13 +229,32 @@ def plan_loss(base: Baseline, name: str, nodes: frozenset[NodeId]) -> Steps[Loss
     for slot in unplaced:
         if any(c.reason in RESOURCE_SHORTAGE_REASONS for c in rehearsal.refusals[slot].refusals):
             loss.crowded_out = min(slot, loss.crowded_out or slot)
+    if loss.crowded_out and rehearsal.evicted:
+        loss.exposed = set(_list_exposed_slots(base, loss))
     loss.stopped = {
         slot
-        for slot in loss.stopped | loss.fenced | rehearsal.evicted
+        for slot in loss.stopped | loss.fenced | loss.exposed | rehearsal.evicted
         if (record := base.snapshot.services.get(slot.service_key))
         and record.spec.mode.kind not in JOB_KINDS
     }
     return loss
+
+
+def _list_exposed_slots(base: Baseline, loss: Loss) -> Iterator[SlotKey]:
+    """Yield the neighbours of a preemption's victims, if a node has several victims.
+
+    These exit one by one. Another task may take the first one's capacity, so that more are evicted.
+    """
+    evicted, services = loss.rehearsal.evicted, base.snapshot.services
+    options = (services[slot.service_key].spec.dray for slot in loss.stopped)
+    priority = max((item.priority for item in options if item.preempt), default=0)
+    projects = {slot.project for slot in evicted}
+    victims = Counter(n for s in evicted for n in base.serving[s.service_key].get(s.slot, ()))
+    for node_id in (node_id for node_id, count in victims.items() if count > 1):
+        for slot in (item.task.slot for item in base.tasks_by_node[node_id]):
+            is_lower = services[slot.service_key].spec.dray.priority < priority
+            if is_lower and slot.project in projects and slot not in evicted | loss.stopped:
+                yield slot
 
 
 def _find_successor(base: Baseline, slot: SlotKey, lost: Set[NodeId]) -> NodeId | None:
