@@ -47,7 +47,7 @@ def describe_loss(base: Baseline, loss: Loss) -> Iterator[Risk | None]:
         slots.sort()
         pins = {s: [p for p in base.list_pins(s) if p.node_id in loss.nodes] for s in slots}
         used.update(pin.volume for of_slot in pins.values() for pin in of_slot)
-        if member_set := find_set(base.snapshot, key):
+        if (member_set := find_set(base.snapshot, key)) and not member_set.is_presumed:
             if any(slot in member_set.members for slot in slots):  # not only surplus replicas
                 sets[member_set] = None
         else:
@@ -92,6 +92,9 @@ def _describe_service(base: Baseline, loss: Loss, slots: Sequence[SlotKey]) -> R
             severity, effect = UNKNOWN, f"{name} may stay down: {cause}"
         elif kind == "volume" and _will_fail_over(base, loss, down[0]):
             return None
+        elif kind == "volume" and (presumed := find_set(base.snapshot, key)):
+            names = presumed.format_members(presumed.members)
+            fix += f"; or, if {names} replicate each other, x-dray: {{set: true}} on each"
     return Risk(loss.name, severity, kind, effect, fix, key.project, (key.service,))
 
 

@@ -182,6 +182,16 @@ def test_images(holders, unknown, expected):
     assert set(Cluster().run("web", 1).predict(images=images)) == {f"n1 {expected}"}
 
 
+def test_services_that_only_share_a_program_are_judged_alone():
+    """Nothing suggests that they replicate each other."""
+    cluster = Cluster()
+    for number, name in enumerate(("cache", "queue", "sessions"), 1):
+        cluster.run(name, number, image="redis:7", data=True)
+    assert "set: true" in cluster.predict()["n1 outage volume"]
+    cluster.drained = [1]
+    assert cluster.judge(1) == "refused"
+
+
 def test_sets():
     """Only a lost majority is an outage, and members that are down count."""
     assert "volume move shop/etcd2 n3" in Cluster().run_set(1, 1, 2).predict()["n1 outage set"]
