@@ -116,9 +116,8 @@ def _find_unsafe_member_moves(
         ]
         zones = [peer.zone for peer in peers]
         source, target = snapshot.nodes[move.from_node], snapshot.nodes[move.to_node]
-        is_closer = peers.count(target) > peers.count(source) or zones.count(
-            target.zone
-        ) > zones.count(source.zone)
+        is_closer = peers.count(target) >= max(1, peers.count(source))
+        is_closer |= zones.count(target.zone) > zones.count(source.zone)
         if is_closer or member_set in busy:
             unsafe.add(move.service)
         else:

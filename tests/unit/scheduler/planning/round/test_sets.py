@@ -33,7 +33,7 @@ from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, Rollout
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import RebalanceGoal
-from tests.builders import EPOCH, a_record, node_id
+from tests.builders import EPOCH, a_key, a_record, node_id
 from tests.unit.dray.compose.project.test_as_docker_takes_it import loaded
 from tests.unit.dray.compose.project.test_autoscale import loaded as load_service
 from tests.unit.scheduler.planning.round.test_plan import ROOM, Leader, stored
@@ -492,3 +492,14 @@ def test_a_drain_moves_a_replicated_member_only_to_a_node_without_another(monkey
     snapshot = replace(cluster.snapshot, volume_pins=pins | {key: pin})
     assert list_movable_volumes(snapshot, pin.node_id) == (() if has_peer else ("shop/d1",))
     assert list_movable_volumes(snapshot, pin.node_id, is_leaving=True) == ("shop/d1",)
+
+
+def test_rebalancing_does_not_swap_one_shared_node_for_another():
+    """That would stop a member for nothing."""
+    cluster = Cluster(as_services(), paused=(3,))
+    homes = cluster.locate()
+    assert homes[1] == homes[3]
+    for target, expected in ((homes[2], {a_key("m3")}), (node_id(3), set())):
+        move = SimpleNamespace(service=a_key("m3"), from_node=homes[3], to_node=target)
+        plan = SimpleNamespace(moves=[move])
+        assert moves._find_unsafe_member_moves(cluster.snapshot, plan, None) == expected
