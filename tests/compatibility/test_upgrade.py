@@ -104,7 +104,10 @@ def test_a_cluster_of_format_1_goes_on(lab_factory: LabFactory, tmp_path: Path) 
                 cluster.nodes[host.index].kill()
                 cluster.start_node(host)
                 cluster.wait_ready(2)
-                cluster.dray("explain", "-p", "shop", "web")
+                cluster.wait(
+                    lambda: cluster.json("explain", "-p", "shop", "web")["is_converged"],
+                    "the restarted node has confirmed the published port",
+                )
                 assert list_running(lab) == before, f"after the upgrade of {host.name}"
 
             assert _said_by_the_program(cluster).splitlines() == PROGRAM_SAYS
