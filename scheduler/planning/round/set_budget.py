@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from dray.model import AttemptState, Health, SlotKey
+from dray.model import AttemptState, Health, ServiceKey, SlotKey
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -54,6 +54,8 @@ class SetBudget:
         waits: dict[SlotKey, str] = {}
         roles = [(item, check_role(self._context, item)) for item in tasks]
         has_others = are_others_due or not all(role and role.is_primary for _, role in roles)
+        absent = set(self._set.services) - {item.task.slot.service_key for item, _ in roles}
+        has_others = has_others or any(map(self._has_member_due, sorted(absent)))
         for item, role in roles:
             if role is None:
                 reason = "checking which member is the primary"
@@ -64,6 +66,21 @@ class SetBudget:
             if reason:
                 waits[item.task.slot] = f"{SET_WAIT_PREFIX}{self._set.name}: {reason}"
         return waits
+
+    def _has_member_due(self, key: ServiceKey) -> bool:
+        """Return whether a service's update will soon ask to stop a member that is no primary."""
+        context, rollout = self._context, self._context.snapshot.rollouts.get(key)
+        # With a message, it waits for a dependency, which may wait for the primary.
+        if rollout is None or rollout.state is not RolloutState.RUNNING or rollout.message:
+            return False
+        roles = (
+            check_role(context, item)
+            for items in context.assigned_tasks.get(key, {}).values()
+            for item in items
+            if context.is_task_serving(item)
+            and not context.matches_revision(item, rollout.to_revision)
+        )
+        return not all(role and role.is_primary for role in roles)
 
     def _claim(self, item: AssignedTask) -> str:
         """Return why a member must keep running; if it need not, count it as down."""

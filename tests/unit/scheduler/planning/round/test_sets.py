@@ -153,6 +153,9 @@ class Cluster(Leader):
                     need.role_of and self.role_failure, is_primary=need.role_of in primaries
                 )
                 for need in planned.image_needs
+                if not need.role_of
+                or need.role_of in primaries
+                or self.now_s % 5 == 0  # others are slower
             }
             self.events += [event.message for event in task_action_events(planned, planned.steps)]
             self.store(planned)
@@ -503,3 +506,14 @@ def test_rebalancing_does_not_swap_one_shared_node_for_another():
         move = SimpleNamespace(service=a_key("m3"), from_node=homes[3], to_node=target)
         plan = SimpleNamespace(moves=[move])
         assert moves._find_unsafe_member_moves(cluster.snapshot, plan, None) == expected
+
+
+def test_a_primary_waits_for_all_replicas_of_another_service():
+    """Also during their delay, and while only the primary has reported its role."""
+    services = as_replicas(2, {"update_config": {"delay": "8s"}}, **PRIMARY)
+    services["m3"] = as_services(**PRIMARY)["m3"]
+    cluster = Cluster(services)
+    cluster.primary = 3
+    cluster.apply({name: spec | {"environment": {"A": "1"}} for name, spec in services.items()})
+    cluster.run()
+    assert cluster.stops == [1, 2, 3]
