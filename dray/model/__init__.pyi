@@ -78,6 +78,7 @@ from .node import UNPUBLISHED as UNPUBLISHED
 from .node import Availability as Availability
 from .node import Fault as Fault
 from .node import FaultKind as FaultKind
+from .node import MemoryKill as MemoryKill
 from .node import NodeCondition as NodeCondition
 from .node import NodeInfo as NodeInfo
 from .node import NodeRecord as NodeRecord

@@ -14,7 +14,7 @@ from dray.model.members import ReachKind
 from dray.model.mesh import MeshEntry
 from dray.model.resources import NodeCapacity
 from dray.model.values import StringMap
-from dray.names import ClusterId, NodeId
+from dray.names import ClusterId, NodeId, TaskId
 
 __all__ = [
     "UNPUBLISHED",
@@ -231,6 +231,21 @@ class NodeRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class MemoryKill:
+    """A process of a task that the kernel killed for memory.
+
+    Attributes:
+        task_id: The task.
+        used_bytes: What the process used; 0: unknown.
+        is_over_limit: The container was over its own limit; otherwise the node was full.
+    """
+
+    task_id: TaskId
+    used_bytes: int = 0
+    is_over_limit: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class NodeUsage:
     """The resource usage of a whole node.
 
@@ -246,6 +261,14 @@ class NodeUsage:
         memory_pressure_millis: PSI "some" of memory over 10 s.
         io_pressure_millis: PSI "some" of I/O over 10 s.
         etcd_disk_full: The disk of /var/lib/etcd has no space for etcd's next WAL segment.
+        memory_total_bytes: All memory of the host. 0: the node is older, and reports none of the
+            fields below.
+        other_cpu_millis: CPU that programs other than tasks use beyond the system reserve, averaged
+            over minutes.
+        other_memory_bytes: Memory that they use beyond the system reserve.
+        memory_fault: Why the node is under sustained memory pressure; empty: it is not.
+        memory_missing_bytes: How much memory must be freed to end that fault.
+        memory_kills: The kills for memory of the last minute, at most one per task.
     """
 
     cpu_millis: int = 0
@@ -257,6 +280,12 @@ class NodeUsage:
     memory_pressure_millis: int = 0
     io_pressure_millis: int = 0
     etcd_disk_full: bool = False
+    memory_total_bytes: int = 0
+    other_cpu_millis: int = 0
+    other_memory_bytes: int = 0
+    memory_fault: str = ""
+    memory_missing_bytes: int = 0
+    memory_kills: tuple[MemoryKill, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -207,6 +207,7 @@ class TaskUsage:
         listening_ports: TCP ports on which it accepts connections from others, the lowest 64.
         has_listening_ports: Whether those were measured.
         has_replied: It has sent data in an interval in which it accepted a TCP connection.
+        cache_bytes: The part of `memory_bytes` that the kernel can reclaim.
     """
 
     task_id: TaskId
@@ -222,3 +223,9 @@ class TaskUsage:
     listening_ports: tuple[int, ...] = ()
     has_listening_ports: bool = False
     has_replied: bool = False
+    cache_bytes: int = 0
+
+    @property
+    def needed_bytes(self) -> int:
+        """The memory that it cannot run without."""
+        return self.memory_bytes - self.cache_bytes

@@ -25,7 +25,14 @@ from dray.model import (
     TaskAssignment,
 )
 from dray.names import ClusterId, NodeId, RequestId, SchedulerId, TaskId, id_text
-from dray.scheduler.store.core import alert_records, keys, records, volume_records, web_records
+from dray.scheduler.store.core import (
+    alert_records,
+    keys,
+    records,
+    usage_records,
+    volume_records,
+    web_records,
+)
 from dray.scheduler.store.core.assignments import DamagedValue, pack_assignment, unpack_assignment
 from dray.scheduler.store.core.codec import StoredValue, decode, decode_as, encode
 from dray.scheduler.store.core.keys import KeyKind, parse_key
@@ -69,6 +76,7 @@ RECORD_MODULES = [
         alert_records,
         volume_records,
         web_records,
+        usage_records,
         replication,
     )
 ]
@@ -159,7 +167,7 @@ def test_records_and_messages_mirror_each_other() -> None:
     """Every class of `records` has a message and the other way round."""
     names = {
         name
-        for module in (records, alert_records, volume_records, web_records)
+        for module in (records, alert_records, usage_records, volume_records, web_records)
         for name, value in vars(module).items()
         if isinstance(value, type) and value.__module__ == module.__name__
     }
@@ -191,6 +199,7 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
         keys.volume_key(project, service): (KeyKind.VOLUME, (project, service)),
         keys.rollout_key(key): (KeyKind.ROLLOUT, (project, service)),
         keys.cron_key(key): (KeyKind.CRON, (project, service)),
+        keys.usage_key(key): (KeyKind.USAGE, (project, service)),
         keys.scaling_key(key): (KeyKind.SCALING, (project, service)),
         keys.run_key(key, number): (KeyKind.RUN, (project, service, padded)),
         keys.vip_key(project): (KeyKind.VIP, (project,)),
@@ -201,7 +210,7 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
         parsed = parse_key(text)
         assert parsed is not None
         assert (parsed.kind, parsed.parts) == (kind, parts)
-    assert len(expected) == 13
+    assert len(expected) == 14
 
 
 @given(NAMES, PARTS, PARTS)

@@ -700,6 +700,7 @@ class TaskUsage(_message.Message):
     LISTENING_PORTS_FIELD_NUMBER: _builtins.int
     HAS_LISTENING_PORTS_FIELD_NUMBER: _builtins.int
     HAS_REPLIED_FIELD_NUMBER: _builtins.int
+    CACHE_BYTES_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task."""
     cpu_millis: _builtins.int
@@ -726,6 +727,8 @@ class TaskUsage(_message.Message):
     """Whether `listening_ports` was measured."""
     has_replied: _builtins.bool
     """It has sent data in an interval in which it accepted a TCP connection."""
+    cache_bytes: _builtins.int
+    """The part of `memory_bytes` that the kernel can reclaim: recently used files, and its own caches."""
     @_builtins.property
     def listening_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """TCP ports on which it accepts connections from others, the lowest 64. Since minor version 8."""
@@ -746,10 +749,11 @@ class TaskUsage(_message.Message):
         listening_ports: _abc.Iterable[_builtins.int] | None = ...,
         has_listening_ports: _builtins.bool = ...,
         has_replied: _builtins.bool = ...,
+        cache_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["block_read_bytes", b"block_read_bytes", "block_write_bytes", b"block_write_bytes", "connections_millis", b"connections_millis", "cpu_millis", b"cpu_millis", "has_listening_ports", b"has_listening_ports", "has_replied", b"has_replied", "listening_ports", b"listening_ports", "memory_bytes", b"memory_bytes", "network_rx_bytes", b"network_rx_bytes", "network_tx_bytes", b"network_tx_bytes", "pids", b"pids", "requests_millis", b"requests_millis", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["block_read_bytes", b"block_read_bytes", "block_write_bytes", b"block_write_bytes", "cache_bytes", b"cache_bytes", "connections_millis", b"connections_millis", "cpu_millis", b"cpu_millis", "has_listening_ports", b"has_listening_ports", "has_replied", b"has_replied", "listening_ports", b"listening_ports", "memory_bytes", b"memory_bytes", "network_rx_bytes", b"network_rx_bytes", "network_tx_bytes", b"network_tx_bytes", "pids", b"pids", "requests_millis", b"requests_millis", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1779,6 +1783,12 @@ class NodeUsage(_message.Message):
     MEMORY_PRESSURE_MILLIS_FIELD_NUMBER: _builtins.int
     IO_PRESSURE_MILLIS_FIELD_NUMBER: _builtins.int
     ETCD_DISK_FULL_FIELD_NUMBER: _builtins.int
+    MEMORY_TOTAL_BYTES_FIELD_NUMBER: _builtins.int
+    OTHER_CPU_MILLIS_FIELD_NUMBER: _builtins.int
+    OTHER_MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    MEMORY_FAULT_FIELD_NUMBER: _builtins.int
+    MEMORY_MISSING_BYTES_FIELD_NUMBER: _builtins.int
+    MEMORY_KILLS_FIELD_NUMBER: _builtins.int
     cpu_millis: _builtins.int
     """Used by everything on the machine, average over the last interval."""
     memory_bytes: _builtins.int
@@ -1797,6 +1807,22 @@ class NodeUsage(_message.Message):
     """PSI "some" of I/O over 10 s."""
     etcd_disk_full: _builtins.bool
     """The disk of /var/lib/etcd has no room for etcd's next log: a server of etcd there stops."""
+    memory_total_bytes: _builtins.int
+    """All memory of the host. 0: the node is older, and reports none of the fields below."""
+    other_cpu_millis: _builtins.int
+    """CPU that programs other than tasks use beyond the system reserve, averaged over minutes."""
+    other_memory_bytes: _builtins.int
+    """Memory that they use beyond the system reserve."""
+    memory_fault: _builtins.str
+    """Why the node is under sustained memory pressure; empty: it is not. This fault is no FaultKind,
+    because older clients reject a kind that they do not know.
+    """
+    memory_missing_bytes: _builtins.int
+    """How much memory must be freed to end that fault; 0: none, or the fault is about to end."""
+    @_builtins.property
+    def memory_kills(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemoryKill]:
+        """The kills for memory of the last minute, at most one per task."""
+
     def __init__(
         self,
         *,
@@ -1809,14 +1835,50 @@ class NodeUsage(_message.Message):
         memory_pressure_millis: _builtins.int = ...,
         io_pressure_millis: _builtins.int = ...,
         etcd_disk_full: _builtins.bool = ...,
+        memory_total_bytes: _builtins.int = ...,
+        other_cpu_millis: _builtins.int = ...,
+        other_memory_bytes: _builtins.int = ...,
+        memory_fault: _builtins.str = ...,
+        memory_missing_bytes: _builtins.int = ...,
+        memory_kills: _abc.Iterable[Global___MemoryKill] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_millis", b"cpu_millis", "cpu_pressure_millis", b"cpu_pressure_millis", "disk_bytes", b"disk_bytes", "etcd_disk_full", b"etcd_disk_full", "inodes_free", b"inodes_free", "io_pressure_millis", b"io_pressure_millis", "memory_bytes", b"memory_bytes", "memory_pressure_millis", b"memory_pressure_millis", "pids", b"pids"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_millis", b"cpu_millis", "cpu_pressure_millis", b"cpu_pressure_millis", "disk_bytes", b"disk_bytes", "etcd_disk_full", b"etcd_disk_full", "inodes_free", b"inodes_free", "io_pressure_millis", b"io_pressure_millis", "memory_bytes", b"memory_bytes", "memory_fault", b"memory_fault", "memory_kills", b"memory_kills", "memory_missing_bytes", b"memory_missing_bytes", "memory_pressure_millis", b"memory_pressure_millis", "memory_total_bytes", b"memory_total_bytes", "other_cpu_millis", b"other_cpu_millis", "other_memory_bytes", b"other_memory_bytes", "pids", b"pids"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeUsage: _TypeAlias = NodeUsage  # noqa: Y015
+
+@_typing.final
+class MemoryKill(_message.Message):
+    """A process of a task that the kernel killed for memory."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    USED_BYTES_FIELD_NUMBER: _builtins.int
+    IS_OVER_LIMIT_FIELD_NUMBER: _builtins.int
+    task_id: _builtins.bytes
+    """The task."""
+    used_bytes: _builtins.int
+    """What the process used; 0: unknown."""
+    is_over_limit: _builtins.bool
+    """The container was over its own limit; otherwise the node was full."""
+    def __init__(
+        self,
+        *,
+        task_id: _builtins.bytes = ...,
+        used_bytes: _builtins.int = ...,
+        is_over_limit: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_over_limit", b"is_over_limit", "task_id", b"task_id", "used_bytes", b"used_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MemoryKill: _TypeAlias = MemoryKill  # noqa: Y015
 
 @_typing.final
 class WitnessEvidence(_message.Message):

@@ -859,6 +859,7 @@ class MovesRun:
         moved: Tasks that have moved.
         failed: Tasks whose successor did not run.
         left_alone: Services that it skips from now on, because one of their moves failed.
+        is_relief: It only relieves nodes that are out of memory.
     """
 
     run_id: RequestId
@@ -873,6 +874,7 @@ class MovesRun:
     failed: int = 0
     moves: tuple[TaskMove, ...] = ()
     left_alone: tuple[ServiceKey, ...] = ()
+    is_relief: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -884,9 +886,14 @@ class MovesRecord:
         order_id: The last request that was started, or None.
         node_ids: The nodes at the last rebalancing; any other node is new or has returned.
         looked_unix_s: When the daily check last ran; 0: never.
+        reliefs: The moves of the last day that relieved a node's memory, dated by their end.
+        is_usage_reviewed: The tasks were placed by usage, or a rebalancing was considered after the
+            upgrade to that.
     """
 
     run: MovesRun | None = None
     order_id: RequestId | None = None
     node_ids: tuple[NodeId, ...] = ()
     looked_unix_s: float = 0.0
+    reliefs: tuple[TaskMove, ...] = ()
+    is_usage_reviewed: bool = False

@@ -51,6 +51,7 @@ from dray.scheduler.store.core.records import (
     TokenRecord,
     VolumePin,
 )
+from dray.scheduler.store.core.usage_records import UsageRecord
 from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
 from dray.views import Silence, Upgrade, User
@@ -99,6 +100,7 @@ class Snapshot:
         vips: Services by their address in the services' range.
         node_verdicts: The leader's records of nodes that are down or removed.
         scalings: The decisions of automatic scaling; `services` has their numbers already.
+        usage: The measured history of services.
         cron_verdicts: The progress of jobs' schedules.
         run_verdicts: The results of jobs' last runs, by job and number.
         events: The events in each slot of the ring buffer.
@@ -177,6 +179,7 @@ class Snapshot:
     upgrade: Upgrade | None = None
     web: WebRecord | None = None
     web_sessions: Mapping[str, WebSessionRecord] = field(default_factory=dict)
+    usage: Mapping[ServiceKey, UsageRecord] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
 

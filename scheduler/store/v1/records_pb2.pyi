@@ -2000,10 +2000,14 @@ class MovesRecord(_message.Message):
     ORDER_ID_FIELD_NUMBER: _builtins.int
     NODE_IDS_FIELD_NUMBER: _builtins.int
     LOOKED_UNIX_S_FIELD_NUMBER: _builtins.int
+    RELIEFS_FIELD_NUMBER: _builtins.int
+    IS_USAGE_REVIEWED_FIELD_NUMBER: _builtins.int
     order_id: _builtins.bytes
     """The last order that was taken up. Absent: there was none."""
     looked_unix_s: _builtins.float
     """When the daily look was taken last; 0: never."""
+    is_usage_reviewed: _builtins.bool
+    """The tasks were placed by usage, or a rebalancing was considered after the upgrade to that."""
     @_builtins.property
     def run(self) -> Global___MovesRun:
         """The last run. Absent: there was none."""
@@ -2012,6 +2016,10 @@ class MovesRecord(_message.Message):
     def node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The nodes that tasks were evened out over, at most 10,000: another one is new, or is back."""
 
+    @_builtins.property
+    def reliefs(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskMove]:
+        """The moves of the last day that relieved a node's memory, at most 1,000."""
+
     def __init__(
         self,
         *,
@@ -2019,16 +2027,80 @@ class MovesRecord(_message.Message):
         order_id: _builtins.bytes | None = ...,
         node_ids: _abc.Iterable[_builtins.bytes] | None = ...,
         looked_unix_s: _builtins.float = ...,
+        reliefs: _abc.Iterable[Global___TaskMove] | None = ...,
+        is_usage_reviewed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_order_id", b"_order_id", "order_id", b"order_id", "run", b"run"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_order_id", b"_order_id", "looked_unix_s", b"looked_unix_s", "node_ids", b"node_ids", "order_id", b"order_id", "run", b"run"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_order_id", b"_order_id", "is_usage_reviewed", b"is_usage_reviewed", "looked_unix_s", b"looked_unix_s", "node_ids", b"node_ids", "order_id", b"order_id", "reliefs", b"reliefs", "run", b"run"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__order_id: _TypeAlias = _typing.Literal["order_id"]  # noqa: Y015
     _WhichOneofArgType__order_id: _TypeAlias = _typing.Literal["_order_id", b"_order_id"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__order_id) -> _WhichOneofReturnType__order_id | None: ...
 
 Global___MovesRecord: _TypeAlias = MovesRecord  # noqa: Y015
+
+@_typing.final
+class DailyPeak(_message.Message):
+    """The highest usage of one task of a service, on one day on which it ran."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SINCE_UNIX_S_FIELD_NUMBER: _builtins.int
+    CPU_MILLIS_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    WAS_KILLED_FIELD_NUMBER: _builtins.int
+    since_unix_s: _builtins.float
+    """When the day began."""
+    cpu_millis: _builtins.int
+    """The average over replicas and over some minutes."""
+    memory_bytes: _builtins.int
+    """Of the largest replica, without the page cache."""
+    was_killed: _builtins.bool
+    """A process was killed for memory, so it needs more than was measured."""
+    def __init__(
+        self,
+        *,
+        since_unix_s: _builtins.float = ...,
+        cpu_millis: _builtins.int = ...,
+        memory_bytes: _builtins.int = ...,
+        was_killed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_millis", b"cpu_millis", "memory_bytes", b"memory_bytes", "since_unix_s", b"since_unix_s", "was_killed", b"was_killed"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DailyPeak: _TypeAlias = DailyPeak  # noqa: Y015
+
+@_typing.final
+class UsageRecord(_message.Message):
+    """The measured history of a service, from which its needs are estimated."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    DAYS_FIELD_NUMBER: _builtins.int
+    MEASURED_S_FIELD_NUMBER: _builtins.int
+    measured_s: _builtins.float
+    """For how long it was measured, up to the end of its warm-up."""
+    @_builtins.property
+    def days(self) -> _containers.RepeatedCompositeFieldContainer[Global___DailyPeak]:
+        """At most 8 days, the newest first."""
+
+    def __init__(
+        self,
+        *,
+        days: _abc.Iterable[Global___DailyPeak] | None = ...,
+        measured_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["days", b"days", "measured_s", b"measured_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___UsageRecord: _TypeAlias = UsageRecord  # noqa: Y015
 
 @_typing.final
 class MovesRun(_message.Message):
@@ -2048,6 +2120,7 @@ class MovesRun(_message.Message):
     FAILED_FIELD_NUMBER: _builtins.int
     MOVES_FIELD_NUMBER: _builtins.int
     LEFT_ALONE_FIELD_NUMBER: _builtins.int
+    IS_RELIEF_FIELD_NUMBER: _builtins.int
     run_id: _builtins.bytes
     """Its id."""
     goal: _cluster_pb2.RebalanceGoal.ValueType
@@ -2068,6 +2141,8 @@ class MovesRun(_message.Message):
     """Tasks that have moved."""
     failed: _builtins.int
     """Tasks whose successor did not run."""
+    is_relief: _builtins.bool
+    """It only relieves nodes that are out of memory."""
     @_builtins.property
     def moves(self) -> _containers.RepeatedCompositeFieldContainer[Global___TaskMove]:
         """Tasks on the move, at most 8."""
@@ -2091,10 +2166,11 @@ class MovesRun(_message.Message):
         failed: _builtins.int = ...,
         moves: _abc.Iterable[Global___TaskMove] | None = ...,
         left_alone: _abc.Iterable[_state_pb2.ServiceKey] | None = ...,
+        is_relief: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "ended_unix_s", b"ended_unix_s", "failed", b"failed", "goal", b"goal", "is_automatic", b"is_automatic", "left_alone", b"left_alone", "moved", b"moved", "moves", b"moves", "moves_left", b"moves_left", "reason", b"reason", "run_id", b"run_id", "started_unix_s", b"started_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["by", b"by", "ended_unix_s", b"ended_unix_s", "failed", b"failed", "goal", b"goal", "is_automatic", b"is_automatic", "is_relief", b"is_relief", "left_alone", b"left_alone", "moved", b"moved", "moves", b"moves", "moves_left", b"moves_left", "reason", b"reason", "run_id", b"run_id", "started_unix_s", b"started_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
