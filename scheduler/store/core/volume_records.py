@@ -25,12 +25,14 @@ class ReplicaPromotion:
     Attributes:
         snapshot_id: Its snapshot that became the next copy.
         leases: Its leases. No witness renews them, so they keep its node from writing.
+        drain_revision: The store revision at which its node was drained; 0: it was not.
     """
 
     generation: int = 0
     lineage: str = ""
     snapshot_id: str = ""
     leases: tuple[WriteLease, ...] = ()
+    drain_revision: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -904,12 +904,15 @@ class ReplicaPromotion(_message.Message):
     LINEAGE_FIELD_NUMBER: _builtins.int
     SNAPSHOT_ID_FIELD_NUMBER: _builtins.int
     LEASES_FIELD_NUMBER: _builtins.int
+    DRAIN_REVISION_FIELD_NUMBER: _builtins.int
     generation: _builtins.int
     """Of the earlier copy."""
     lineage: _builtins.str
     """Of the earlier copy."""
     snapshot_id: _builtins.str
     """Its snapshot that became the next copy."""
+    drain_revision: _builtins.int
+    """The store revision at which its node was drained; 0: it was not."""
     @_builtins.property
     def leases(self) -> _containers.RepeatedCompositeFieldContainer[_replication_pb2.WriteLease]:
         """Its leases. No witness renews them, so they keep its node from writing."""
@@ -921,10 +924,11 @@ class ReplicaPromotion(_message.Message):
         lineage: _builtins.str = ...,
         snapshot_id: _builtins.str = ...,
         leases: _abc.Iterable[_replication_pb2.WriteLease] | None = ...,
+        drain_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "leases", b"leases", "lineage", b"lineage", "snapshot_id", b"snapshot_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["drain_revision", b"drain_revision", "generation", b"generation", "leases", b"leases", "lineage", b"lineage", "snapshot_id", b"snapshot_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
