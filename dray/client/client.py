@@ -701,9 +701,13 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, WebCalls, ChunkedProjectCall
 
     # --- tasks ---
 
-    async def get_task(self, task_id: TaskId) -> views.GetTaskResponse:
-        """Return one task."""
-        request = cluster_pb2.GetTaskRequest(task_id=id_bytes(task_id))
+    async def get_task(
+        self, task_id: TaskId, *, with_image_config: bool = False
+    ) -> views.GetTaskResponse:
+        """Return one task, and on request the exposed ports and labels of its image."""
+        request = cluster_pb2.GetTaskRequest(
+            task_id=id_bytes(task_id), with_image_config=with_image_config
+        )
         return await self._call(request, views.GetTaskResponse)
 
     async def list_tasks(

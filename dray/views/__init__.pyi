@@ -57,6 +57,7 @@ from .explanations import RestartExplanation as RestartExplanation
 from .header import NO_HEADER as NO_HEADER
 from .header import ResponseHeader as ResponseHeader
 from .images import FetchImageResponse as FetchImageResponse
+from .images import ImageConfig as ImageConfig
 from .images import ImageFetch as ImageFetch
 from .images import ImageIdentity as ImageIdentity
 from .images import ImageInfo as ImageInfo

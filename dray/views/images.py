@@ -5,10 +5,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+from dray.model.values import StringMap
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
     "FetchImageResponse",
+    "ImageConfig",
     "ImageFetch",
     "ImageIdentity",
     "ImageInfo",
@@ -63,6 +65,7 @@ class ImageLookup:
         auth: As `ImageFetch.auth`.
         held_chains: For a copy between nodes: the OCI chain ids of layers that the archive may
             omit, at most 512. An older node sends all layers.
+        with_config: Return `ImageInfo.config` too.
     """
 
     reference: str
@@ -70,6 +73,7 @@ class ImageLookup:
     platform: str = ""
     auth: bytes = field(default=b"", repr=False)
     held_chains: tuple[str, ...] = ()
+    with_config: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +90,19 @@ class ImageQuery:
 
 
 @dataclass(frozen=True, slots=True)
+class ImageConfig:
+    """What the containers of an image inherit from it, as far as reverse proxies read it.
+
+    Attributes:
+        exposed_ports: The ports of `EXPOSE`, such as "80/tcp"; the lowest 256.
+        labels: At most 256 labels, each of at most 1,024 characters.
+    """
+
+    exposed_ports: tuple[str, ...] = ()
+    labels: StringMap = ()
+
+
+@dataclass(frozen=True, slots=True)
 class ImageInfo:
     """The result of looking up one image.
 
@@ -94,12 +111,14 @@ class ImageInfo:
         image_id: The engine's id of it; empty: the node lacks it, or the registry was asked.
         digests: Its digests in its repository; none: it was built or loaded, or there is a problem.
         problem: Why the registry gave no digest; empty: it gave one, or was not asked.
+        config: None: it was not asked for, the node lacks the image, or the node is older.
     """
 
     index: int = 0
     image_id: str = ""
     digests: tuple[str, ...] = ()
     problem: str = ""
+    config: ImageConfig | None = None
 
 
 @dataclass(frozen=True, slots=True)

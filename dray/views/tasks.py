@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from dray.model import AttemptReport, Epoch, PublishedPort, SlotKey, TaskUsage
 from dray.names import NodeId, TaskId
 from dray.views.header import NO_HEADER, ResponseHeader
+from dray.views.images import ImageConfig
 from dray.views.slots import SlotState
 
 __all__ = ["GetTaskResponse", "JobResult", "ListTasksResponse", "Task"]
@@ -96,10 +97,12 @@ class GetTaskResponse:
     Attributes:
         header: The response header.
         task: The task.
+        image_config: None: it was not asked for, or the node has not sent it.
     """
 
     header: ResponseHeader = NO_HEADER
     task: Task | None = None
+    image_config: ImageConfig | None = None
 
 
 @dataclass(frozen=True, slots=True)

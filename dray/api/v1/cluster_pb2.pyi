@@ -4381,8 +4381,11 @@ class GetTaskRequest(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
+    WITH_IMAGE_CONFIG_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """Its id."""
+    with_image_config: _builtins.bool
+    """Ask its node for the configuration of its image."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -4392,10 +4395,11 @@ class GetTaskRequest(_message.Message):
         *,
         header: _types_pb2.RequestHeader | None = ...,
         task_id: _builtins.bytes = ...,
+        with_image_config: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "task_id", b"task_id", "with_image_config", b"with_image_config"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4409,6 +4413,7 @@ class GetTaskResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     TASK_FIELD_NUMBER: _builtins.int
+    IMAGE_CONFIG_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -4417,15 +4422,20 @@ class GetTaskResponse(_message.Message):
     def task(self) -> Global___Task:
         """The task."""
 
+    @_builtins.property
+    def image_config(self) -> _stream_pb2.ImageConfig:
+        """Absent: it was not asked for, or the node has not sent it."""
+
     def __init__(
         self,
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         task: Global___Task | None = ...,
+        image_config: _stream_pb2.ImageConfig | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "task", b"task"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image_config", b"image_config", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "task", b"task"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "image_config", b"image_config", "task", b"task"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

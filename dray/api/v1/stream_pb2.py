@@ -24,51 +24,54 @@ _sym_db = _symbol_database.Default()
 
 from dray.api.v1 import spec_pb2 as dray_dot_api_dot_v1_dot_spec__pb2
 from dray.api.v1 import state_pb2 as dray_dot_api_dot_v1_dot_state__pb2
+from dray.api.v1 import types_pb2 as dray_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18\x64ray/api/v1/stream.proto\x12\x0b\x64ray.api.v1\x1a\x16\x64ray/api/v1/spec.proto\x1a\x17\x64ray/api/v1/state.proto\"M\n\nTaskTarget\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x0c\n\x04slot\x18\x04 \x01(\x05\"\xac\x03\n\x08LogQuery\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x10\n\x08services\x18\x02 \x03(\t\x12\r\n\x05slots\x18\x03 \x03(\x05\x12\x11\n\x04tail\x18\x04 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x0csince_unix_s\x18\x05 \x01(\x01H\x01\x88\x01\x01\x12\x19\n\x0cuntil_unix_s\x18\x06 \x01(\x01H\x02\x88\x01\x01\x12\x0e\n\x06\x66ollow\x18\x07 \x01(\x08\x12)\n\x07read_to\x18\x08 \x03(\x0b\x32\x18.dray.api.v1.LogPosition\x12\x19\n\x11kept_since_unix_s\x18\t \x01(\x01\x12\x10\n\x08previous\x18\n \x01(\x08\x12\x15\n\x08revision\x18\x0b \x01(\x03H\x03\x88\x01\x01\x12\x0c\n\x04grep\x18\x0c \x01(\t\x12\x1c\n\x14removed_since_unix_s\x18\r \x01(\x01\x12\x16\n\x0ekept_revisions\x18\x0e \x03(\x03\x12*\n\x08\x61ttempts\x18\x0f \x03(\x0b\x32\x18.dray.api.v1.LogPositionB\x07\n\x05_tailB\x0f\n\r_since_unix_sB\x0f\n\r_until_unix_sB\x0b\n\t_revision\"O\n\x0bLogPosition\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07\x61ttempt\x18\x02 \x01(\x05\x12\x0f\n\x07unix_ns\x18\x03 \x01(\x03\x12\r\n\x05lines\x18\x04 \x01(\x05\"\xaa\x01\n\x07LogLine\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\"\n\x04slot\x18\x02 \x01(\x0b\x32\x14.dray.api.v1.SlotKey\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\x05\x12\x0f\n\x07unix_ns\x18\x04 \x01(\x03\x12&\n\x06stream\x18\x05 \x01(\x0e\x32\x16.dray.api.v1.LogStream\x12\x0c\n\x04line\x18\x06 \x01(\x0c\x12\x12\n\nis_partial\x18\x07 \x01(\x08\">\n\tLogNotice\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07node_id\x18\x02 \x01(\x0c\x12\x0f\n\x07message\x18\x03 \x01(\t\"\xf7\x01\n\tExecStart\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0f\n\x07\x63ommand\x18\x02 \x03(\t\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x13\n\x0bworking_dir\x18\x04 \x01(\t\x12\x13\n\x0b\x65nvironment\x18\x05 \x03(\t\x12\x0b\n\x03tty\x18\x06 \x01(\x08\x12\r\n\x05stdin\x18\x07 \x01(\x08\x12\x12\n\nprivileged\x18\x08 \x01(\x08\x12\'\n\x04size\x18\t \x01(\x0b\x32\x19.dray.api.v1.TerminalSize\x12\x0e\n\x06\x61ttach\x18\x14 \x01(\x08\x12\x0f\n\x07hang_up\x18\x15 \x01(\x08\"-\n\x0cTerminalSize\x12\x0f\n\x07\x63olumns\x18\x01 \x01(\x05\x12\x0c\n\x04rows\x18\x02 \x01(\x05\"y\n\tExecInput\x12\x0f\n\x05stdin\x18\x01 \x01(\x0cH\x00\x12\x13\n\tstdin_end\x18\x02 \x01(\x08H\x00\x12+\n\x06resize\x18\x03 \x01(\x0b\x32\x19.dray.api.v1.TerminalSizeH\x00\x12\x10\n\x06signal\x18\x04 \x01(\tH\x00\x42\x07\n\x05input\"b\n\nExecOutput\x12\x10\n\x06stdout\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x02 \x01(\x0cH\x00\x12\x13\n\texit_code\x18\x03 \x01(\x05H\x00\x12\x11\n\x07started\x18\x04 \x01(\x08H\x00\x42\x08\n\x06output\"\xc0\x01\n\x0b\x43opyOptions\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x12\n\nkeep_owner\x18\x03 \x01(\x08\x12\x14\n\x0c\x66ollow_links\x18\x04 \x01(\x08\x12)\n\x06volume\x18\x05 \x01(\x0b\x32\x19.dray.api.v1.VolumeTarget\x12\x10\n\x08is_exact\x18\x06 \x01(\x08\x12\x13\n\x0bis_manifest\x18\x07 \x01(\x08\"\x86\x01\n\x0cVolumeTarget\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\x12\x12\n\nis_emptied\x18\x04 \x01(\x08\x12%\n\x04made\x18\x05 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0e\n\x06is_new\x18\x06 \x01(\x08\"C\n\nPortTarget\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0c\n\x04port\x18\x02 \x01(\x05\"^\n\rImageIdentity\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12(\n\x06layers\x18\x03 \x01(\x0b\x32\x18.dray.api.v1.ImageLayers\"/\n\x0bImageLayers\x12\x0f\n\x07\x64igests\x18\x01 \x03(\t\x12\x0f\n\x07related\x18\x02 \x03(\t\"g\n\x0bImageLookup\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x10\n\x08platform\x18\x03 \x01(\t\x12\x0c\n\x04\x61uth\x18\x04 \x01(\x0c\x12\x13\n\x0bheld_chains\x18\x05 \x03(\t\"K\n\nImageQuery\x12(\n\x06images\x18\x01 \x03(\x0b\x32\x18.dray.api.v1.ImageLookup\x12\x13\n\x0bin_registry\x18\x02 \x01(\x08\"N\n\tImageInfo\x12\r\n\x05index\x18\x01 \x01(\x05\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x0f\n\x07\x64igests\x18\x03 \x03(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\"?\n\nImageFetch\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08platform\x18\x02 \x01(\t\x12\x0c\n\x04\x61uth\x18\x03 \x01(\x0c*U\n\tLogStream\x12\x1a\n\x16LOG_STREAM_UNSPECIFIED\x10\x00\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x01\x12\x15\n\x11LOG_STREAM_STDERR\x10\x02\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x18\x64ray/api/v1/stream.proto\x12\x0b\x64ray.api.v1\x1a\x16\x64ray/api/v1/spec.proto\x1a\x17\x64ray/api/v1/state.proto\x1a\x17\x64ray/api/v1/types.proto\"M\n\nTaskTarget\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07project\x18\x02 \x01(\t\x12\x0f\n\x07service\x18\x03 \x01(\t\x12\x0c\n\x04slot\x18\x04 \x01(\x05\"\xac\x03\n\x08LogQuery\x12\x0f\n\x07project\x18\x01 \x01(\t\x12\x10\n\x08services\x18\x02 \x03(\t\x12\r\n\x05slots\x18\x03 \x03(\x05\x12\x11\n\x04tail\x18\x04 \x01(\x05H\x00\x88\x01\x01\x12\x19\n\x0csince_unix_s\x18\x05 \x01(\x01H\x01\x88\x01\x01\x12\x19\n\x0cuntil_unix_s\x18\x06 \x01(\x01H\x02\x88\x01\x01\x12\x0e\n\x06\x66ollow\x18\x07 \x01(\x08\x12)\n\x07read_to\x18\x08 \x03(\x0b\x32\x18.dray.api.v1.LogPosition\x12\x19\n\x11kept_since_unix_s\x18\t \x01(\x01\x12\x10\n\x08previous\x18\n \x01(\x08\x12\x15\n\x08revision\x18\x0b \x01(\x03H\x03\x88\x01\x01\x12\x0c\n\x04grep\x18\x0c \x01(\t\x12\x1c\n\x14removed_since_unix_s\x18\r \x01(\x01\x12\x16\n\x0ekept_revisions\x18\x0e \x03(\x03\x12*\n\x08\x61ttempts\x18\x0f \x03(\x0b\x32\x18.dray.api.v1.LogPositionB\x07\n\x05_tailB\x0f\n\r_since_unix_sB\x0f\n\r_until_unix_sB\x0b\n\t_revision\"O\n\x0bLogPosition\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07\x61ttempt\x18\x02 \x01(\x05\x12\x0f\n\x07unix_ns\x18\x03 \x01(\x03\x12\r\n\x05lines\x18\x04 \x01(\x05\"\xaa\x01\n\x07LogLine\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\"\n\x04slot\x18\x02 \x01(\x0b\x32\x14.dray.api.v1.SlotKey\x12\x0f\n\x07\x61ttempt\x18\x03 \x01(\x05\x12\x0f\n\x07unix_ns\x18\x04 \x01(\x03\x12&\n\x06stream\x18\x05 \x01(\x0e\x32\x16.dray.api.v1.LogStream\x12\x0c\n\x04line\x18\x06 \x01(\x0c\x12\x12\n\nis_partial\x18\x07 \x01(\x08\">\n\tLogNotice\x12\x0f\n\x07task_id\x18\x01 \x01(\x0c\x12\x0f\n\x07node_id\x18\x02 \x01(\x0c\x12\x0f\n\x07message\x18\x03 \x01(\t\"\xf7\x01\n\tExecStart\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0f\n\x07\x63ommand\x18\x02 \x03(\t\x12\x0c\n\x04user\x18\x03 \x01(\t\x12\x13\n\x0bworking_dir\x18\x04 \x01(\t\x12\x13\n\x0b\x65nvironment\x18\x05 \x03(\t\x12\x0b\n\x03tty\x18\x06 \x01(\x08\x12\r\n\x05stdin\x18\x07 \x01(\x08\x12\x12\n\nprivileged\x18\x08 \x01(\x08\x12\'\n\x04size\x18\t \x01(\x0b\x32\x19.dray.api.v1.TerminalSize\x12\x0e\n\x06\x61ttach\x18\x14 \x01(\x08\x12\x0f\n\x07hang_up\x18\x15 \x01(\x08\"-\n\x0cTerminalSize\x12\x0f\n\x07\x63olumns\x18\x01 \x01(\x05\x12\x0c\n\x04rows\x18\x02 \x01(\x05\"y\n\tExecInput\x12\x0f\n\x05stdin\x18\x01 \x01(\x0cH\x00\x12\x13\n\tstdin_end\x18\x02 \x01(\x08H\x00\x12+\n\x06resize\x18\x03 \x01(\x0b\x32\x19.dray.api.v1.TerminalSizeH\x00\x12\x10\n\x06signal\x18\x04 \x01(\tH\x00\x42\x07\n\x05input\"b\n\nExecOutput\x12\x10\n\x06stdout\x18\x01 \x01(\x0cH\x00\x12\x10\n\x06stderr\x18\x02 \x01(\x0cH\x00\x12\x13\n\texit_code\x18\x03 \x01(\x05H\x00\x12\x11\n\x07started\x18\x04 \x01(\x08H\x00\x42\x08\n\x06output\"\xc0\x01\n\x0b\x43opyOptions\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0c\n\x04path\x18\x02 \x01(\t\x12\x12\n\nkeep_owner\x18\x03 \x01(\x08\x12\x14\n\x0c\x66ollow_links\x18\x04 \x01(\x08\x12)\n\x06volume\x18\x05 \x01(\x0b\x32\x19.dray.api.v1.VolumeTarget\x12\x10\n\x08is_exact\x18\x06 \x01(\x08\x12\x13\n\x0bis_manifest\x18\x07 \x01(\x08\"\x86\x01\n\x0cVolumeTarget\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07project\x18\x03 \x01(\t\x12\x12\n\nis_emptied\x18\x04 \x01(\x08\x12%\n\x04made\x18\x05 \x01(\x0b\x32\x17.dray.api.v1.VolumeSpec\x12\x0e\n\x06is_new\x18\x06 \x01(\x08\"C\n\nPortTarget\x12\'\n\x06target\x18\x01 \x01(\x0b\x32\x17.dray.api.v1.TaskTarget\x12\x0c\n\x04port\x18\x02 \x01(\x05\"^\n\rImageIdentity\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12(\n\x06layers\x18\x03 \x01(\x0b\x32\x18.dray.api.v1.ImageLayers\"/\n\x0bImageLayers\x12\x0f\n\x07\x64igests\x18\x01 \x03(\t\x12\x0f\n\x07related\x18\x02 \x03(\t\"|\n\x0bImageLookup\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x10\n\x08platform\x18\x03 \x01(\t\x12\x0c\n\x04\x61uth\x18\x04 \x01(\x0c\x12\x13\n\x0bheld_chains\x18\x05 \x03(\t\x12\x13\n\x0bwith_config\x18\x06 \x01(\x08\"K\n\nImageQuery\x12(\n\x06images\x18\x01 \x03(\x0b\x32\x18.dray.api.v1.ImageLookup\x12\x13\n\x0bin_registry\x18\x02 \x01(\x08\"x\n\tImageInfo\x12\r\n\x05index\x18\x01 \x01(\x05\x12\x10\n\x08image_id\x18\x02 \x01(\t\x12\x0f\n\x07\x64igests\x18\x03 \x03(\t\x12\x0f\n\x07problem\x18\x04 \x01(\t\x12(\n\x06\x63onfig\x18\x05 \x01(\x0b\x32\x18.dray.api.v1.ImageConfig\"M\n\x0bImageConfig\x12\x15\n\rexposed_ports\x18\x01 \x03(\t\x12\'\n\x06labels\x18\x02 \x03(\x0b\x32\x17.dray.api.v1.StringPair\"?\n\nImageFetch\x12\x11\n\treference\x18\x01 \x01(\t\x12\x10\n\x08platform\x18\x02 \x01(\t\x12\x0c\n\x04\x61uth\x18\x03 \x01(\x0c*U\n\tLogStream\x12\x1a\n\x16LOG_STREAM_UNSPECIFIED\x10\x00\x12\x15\n\x11LOG_STREAM_STDOUT\x10\x01\x12\x15\n\x11LOG_STREAM_STDERR\x10\x02\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'dray.api.v1.stream_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_LOGSTREAM']._serialized_start=2311
-  _globals['_LOGSTREAM']._serialized_end=2396
-  _globals['_TASKTARGET']._serialized_start=90
-  _globals['_TASKTARGET']._serialized_end=167
-  _globals['_LOGQUERY']._serialized_start=170
-  _globals['_LOGQUERY']._serialized_end=598
-  _globals['_LOGPOSITION']._serialized_start=600
-  _globals['_LOGPOSITION']._serialized_end=679
-  _globals['_LOGLINE']._serialized_start=682
-  _globals['_LOGLINE']._serialized_end=852
-  _globals['_LOGNOTICE']._serialized_start=854
-  _globals['_LOGNOTICE']._serialized_end=916
-  _globals['_EXECSTART']._serialized_start=919
-  _globals['_EXECSTART']._serialized_end=1166
-  _globals['_TERMINALSIZE']._serialized_start=1168
-  _globals['_TERMINALSIZE']._serialized_end=1213
-  _globals['_EXECINPUT']._serialized_start=1215
-  _globals['_EXECINPUT']._serialized_end=1336
-  _globals['_EXECOUTPUT']._serialized_start=1338
-  _globals['_EXECOUTPUT']._serialized_end=1436
-  _globals['_COPYOPTIONS']._serialized_start=1439
-  _globals['_COPYOPTIONS']._serialized_end=1631
-  _globals['_VOLUMETARGET']._serialized_start=1634
-  _globals['_VOLUMETARGET']._serialized_end=1768
-  _globals['_PORTTARGET']._serialized_start=1770
-  _globals['_PORTTARGET']._serialized_end=1837
-  _globals['_IMAGEIDENTITY']._serialized_start=1839
-  _globals['_IMAGEIDENTITY']._serialized_end=1933
-  _globals['_IMAGELAYERS']._serialized_start=1935
-  _globals['_IMAGELAYERS']._serialized_end=1982
-  _globals['_IMAGELOOKUP']._serialized_start=1984
-  _globals['_IMAGELOOKUP']._serialized_end=2087
-  _globals['_IMAGEQUERY']._serialized_start=2089
-  _globals['_IMAGEQUERY']._serialized_end=2164
-  _globals['_IMAGEINFO']._serialized_start=2166
-  _globals['_IMAGEINFO']._serialized_end=2244
-  _globals['_IMAGEFETCH']._serialized_start=2246
-  _globals['_IMAGEFETCH']._serialized_end=2309
+  _globals['_LOGSTREAM']._serialized_start=2478
+  _globals['_LOGSTREAM']._serialized_end=2563
+  _globals['_TASKTARGET']._serialized_start=115
+  _globals['_TASKTARGET']._serialized_end=192
+  _globals['_LOGQUERY']._serialized_start=195
+  _globals['_LOGQUERY']._serialized_end=623
+  _globals['_LOGPOSITION']._serialized_start=625
+  _globals['_LOGPOSITION']._serialized_end=704
+  _globals['_LOGLINE']._serialized_start=707
+  _globals['_LOGLINE']._serialized_end=877
+  _globals['_LOGNOTICE']._serialized_start=879
+  _globals['_LOGNOTICE']._serialized_end=941
+  _globals['_EXECSTART']._serialized_start=944
+  _globals['_EXECSTART']._serialized_end=1191
+  _globals['_TERMINALSIZE']._serialized_start=1193
+  _globals['_TERMINALSIZE']._serialized_end=1238
+  _globals['_EXECINPUT']._serialized_start=1240
+  _globals['_EXECINPUT']._serialized_end=1361
+  _globals['_EXECOUTPUT']._serialized_start=1363
+  _globals['_EXECOUTPUT']._serialized_end=1461
+  _globals['_COPYOPTIONS']._serialized_start=1464
+  _globals['_COPYOPTIONS']._serialized_end=1656
+  _globals['_VOLUMETARGET']._serialized_start=1659
+  _globals['_VOLUMETARGET']._serialized_end=1793
+  _globals['_PORTTARGET']._serialized_start=1795
+  _globals['_PORTTARGET']._serialized_end=1862
+  _globals['_IMAGEIDENTITY']._serialized_start=1864
+  _globals['_IMAGEIDENTITY']._serialized_end=1958
+  _globals['_IMAGELAYERS']._serialized_start=1960
+  _globals['_IMAGELAYERS']._serialized_end=2007
+  _globals['_IMAGELOOKUP']._serialized_start=2009
+  _globals['_IMAGELOOKUP']._serialized_end=2133
+  _globals['_IMAGEQUERY']._serialized_start=2135
+  _globals['_IMAGEQUERY']._serialized_end=2210
+  _globals['_IMAGEINFO']._serialized_start=2212
+  _globals['_IMAGEINFO']._serialized_end=2332
+  _globals['_IMAGECONFIG']._serialized_start=2334
+  _globals['_IMAGECONFIG']._serialized_end=2411
+  _globals['_IMAGEFETCH']._serialized_start=2413
+  _globals['_IMAGEFETCH']._serialized_end=2476
 # @@protoc_insertion_point(module_scope)

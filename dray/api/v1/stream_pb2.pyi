@@ -12,6 +12,7 @@ writer. Pieces of bytes are at most 64 KiB.
 from collections import abc as _abc
 from dray.api.v1 import spec_pb2 as _spec_pb2
 from dray.api.v1 import state_pb2 as _state_pb2
+from dray.api.v1 import types_pb2 as _types_pb2
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
@@ -726,6 +727,7 @@ class ImageLookup(_message.Message):
     PLATFORM_FIELD_NUMBER: _builtins.int
     AUTH_FIELD_NUMBER: _builtins.int
     HELD_CHAINS_FIELD_NUMBER: _builtins.int
+    WITH_CONFIG_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """Its reference."""
     image_id: _builtins.str
@@ -736,6 +738,8 @@ class ImageLookup(_message.Message):
     """As `ImageFetch.auth`.
     python: no_repr
     """
+    with_config: _builtins.bool
+    """Return `ImageInfo.config` too."""
     @_builtins.property
     def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a copy between nodes: the OCI chain ids of layers that the archive may omit, at most 512.
@@ -750,10 +754,11 @@ class ImageLookup(_message.Message):
         platform: _builtins.str = ...,
         auth: _builtins.bytes = ...,
         held_chains: _abc.Iterable[_builtins.str] | None = ...,
+        with_config: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference", "with_config", b"with_config"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -797,6 +802,7 @@ class ImageInfo(_message.Message):
     IMAGE_ID_FIELD_NUMBER: _builtins.int
     DIGESTS_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
+    CONFIG_FIELD_NUMBER: _builtins.int
     index: _builtins.int
     """Position of the image in the query."""
     image_id: _builtins.str
@@ -807,6 +813,10 @@ class ImageInfo(_message.Message):
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Its digests in its repository; none: it was built or loaded, or there is a problem."""
 
+    @_builtins.property
+    def config(self) -> Global___ImageConfig:
+        """Absent: it was not asked for, the node lacks the image, or the node is older."""
+
     def __init__(
         self,
         *,
@@ -814,14 +824,45 @@ class ImageInfo(_message.Message):
         image_id: _builtins.str = ...,
         digests: _abc.Iterable[_builtins.str] | None = ...,
         problem: _builtins.str = ...,
+        config: Global___ImageConfig | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digests", b"digests", "image_id", b"image_id", "index", b"index", "problem", b"problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "digests", b"digests", "image_id", b"image_id", "index", b"index", "problem", b"problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ImageInfo: _TypeAlias = ImageInfo  # noqa: Y015
+
+@_typing.final
+class ImageConfig(_message.Message):
+    """What the containers of an image inherit from it, as far as reverse proxies read it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    EXPOSED_PORTS_FIELD_NUMBER: _builtins.int
+    LABELS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def exposed_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The ports of `EXPOSE`, such as "80/tcp"; the lowest 256."""
+
+    @_builtins.property
+    def labels(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.StringPair]:
+        """At most 256 labels, each of at most 1,024 characters."""
+
+    def __init__(
+        self,
+        *,
+        exposed_ports: _abc.Iterable[_builtins.str] | None = ...,
+        labels: _abc.Iterable[_types_pb2.StringPair] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exposed_ports", b"exposed_ports", "labels", b"labels"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ImageConfig: _TypeAlias = ImageConfig  # noqa: Y015
 
 @_typing.final
 class ImageFetch(_message.Message):

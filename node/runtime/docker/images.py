@@ -19,6 +19,7 @@ from dray.node.runtime.docker.core.answers import (
     uses_containerd_store,
 )
 from dray.node.runtime.docker.core.errors import classify_pull_error, to_single_line
+from dray.node.runtime.docker.core.image_config import config_from_image
 from dray.node.runtime.docker.http import EngineStream
 from dray.node.runtime.docker.pull import (
     find_image,
@@ -47,7 +48,8 @@ async def inspect_image(client: EngineClient, lookup: ImageLookup) -> ImageInfo:
     repository = repository_of(lookup.reference)
     names = (name for name in image.get("RepoDigests") or () if repository_of(name) == repository)
     digests = sorted({name.partition("@")[2] for name in names})
-    return ImageInfo(image_id=image["Id"], digests=tuple(digests))
+    config = config_from_image(image) if lookup.with_config else None
+    return ImageInfo(image_id=image["Id"], digests=tuple(digests), config=config)
 
 
 @contextlib.asynccontextmanager

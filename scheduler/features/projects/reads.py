@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 from collections.abc import Iterator
 from functools import partial
+from typing import Final
 
 from dray.api.v1 import cluster_pb2
+from dray.cluster.node_messages import OpenRelay
 from dray.convert import to_bytes
-from dray.errors import InvalidRequest, NotFound
+from dray.errors import DrayError, InvalidRequest, NotFound
 from dray.model import (
     ContentKind,
     ProjectSpec,
@@ -39,12 +43,18 @@ from dray.views import (
     GetConfigResponse,
     GetServiceResponse,
     GetTaskResponse,
+    ImageConfig,
+    ImageInfo,
+    ImageLookup,
+    ImageQuery,
     ListProjectsResponse,
     ListRevisionsResponse,
     ListServicesResponse,
     ListTasksResponse,
     Task,
 )
+
+_IMAGE_CONFIG_TIMEOUT_S: Final = 1.5
 
 
 def _check_task_visible(response: cluster_pb2.GetTaskResponse, tenant: TenantScope) -> None:
@@ -166,9 +176,23 @@ class ProjectReadHandlers(Handlers):
         assigned = state.task_index.find_task(task_id)
         if assigned is None:
             raise NotFound(f"there is no task {task_id}", hint="see `dray ps`")
-        return HandlerResult(
-            GetTaskResponse(task=state.task_view(assigned, with_usage=True)), state
-        )
+        task = state.task_view(assigned, with_usage=True)
+        config = await self._fetch_image_config(task) if request.with_image_config else None
+        return HandlerResult(GetTaskResponse(task=task, image_config=config), state)
+
+    async def _fetch_image_config(self, task: Task) -> ImageConfig | None:
+        if task.node_id is None or task.observed is None or not task.observed.image_digest:
+            return None
+        lookup = ImageLookup(task.image, task.observed.image_digest, with_config=True)
+        request = OpenRelay(inspect_images=ImageQuery((lookup,)))
+        with contextlib.suppress(DrayError, TimeoutError):
+            async with (
+                asyncio.timeout(_IMAGE_CONFIG_TIMEOUT_S),
+                self._environment.relays.open(task.node_id, request) as relay,
+            ):
+                configs = [m.config async for m in relay.output() if isinstance(m, ImageInfo)]
+                return next(iter(configs), None)
+        return None
 
     @Rpc("ListTasks", Right.READ, Routing.PREFER_LEADER, rules=Rule.OWN_NODE)
     async def list_tasks(self, request: cluster_pb2.ListTasksRequest) -> HandlerResult:
