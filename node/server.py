@@ -29,11 +29,13 @@ from dray.node.features.containers.feature import declare_containers
 from dray.node.features.identity.feature import declare_identity, make_clone_detector
 from dray.node.features.images.feature import declare_images
 from dray.node.features.ingress.feature import AccessLogTailer, declare_ingress
+from dray.node.features.memory.feature import declare_memory
 from dray.node.features.monitoring.feature import declare_monitoring
 from dray.node.features.networking.feature import declare_networking
 from dray.node.features.support.feature import declare_support
 from dray.node.features.upgrades.feature import NodeUpgrader, declare_upgrades
 from dray.node.features.volumes.feature import declare_volumes
+from dray.node.resources.memory_kills import KernelLog, MemoryKills
 from dray.node.runtime.docker.pull import read_node_login
 from dray.node.runtime.processes import read_default_pids_limit
 from dray.node.session.stream import SessionSettings
@@ -90,6 +92,7 @@ class Server:
             random.Random(secrets.randbits(64)),
             self._log,
             SessionSettings(settings.scheduler, certificate, settings.insecure, Path(OWN_FOLDER)),
+            MemoryKills(clock, KernelLog().read_new_kills),
         )
         try:
             config = await asyncio.to_thread(disk.read_config)
@@ -113,6 +116,7 @@ async def _run_features(node: Node) -> None:
         declare_networking(node),
         declare_ingress(node, requests),
         declare_monitoring(node, requests.route_counts),
+        declare_memory(node),
         declare_containers(),
         declare_images(),
         declare_support(),

@@ -91,6 +91,7 @@ from dray.node.agent.volume_removal import VolumeRemover
 from dray.node.core.usable_endpoints import is_service_ready
 from dray.node.dns.core.resolver import RECORD_TTL_S
 from dray.node.interfaces import Discovery, NodeNetwork
+from dray.node.resources.memory_kills import MemoryKills
 from dray.node.runtime.interface import (
     Container,
     ContainerState,
@@ -162,6 +163,7 @@ class AgentDependencies:
     prepare_volumes: VolumePreparer | None = None
     """None: the node has no storage pool."""
     has_stalled: Callable[[], bool] = bool
+    memory_kills: MemoryKills | None = None
 
 
 class Agent:
@@ -208,6 +210,7 @@ class Agent:
             self._write_leases,
             parts.prepare_volumes,
             self.volume_keeping.mark_used,
+            parts.memory_kills,
         )
         self.singletons = SingletonLeaseManager(
             self.tasks, parts.singleton_guard, self.get_attempt_spec, parts.clock, parts.log
@@ -495,7 +498,7 @@ class Agent:
     async def _report_exit(self, state: TaskState, event: TaskEvent | None) -> None:
         reason = state.reason
         if isinstance(event, ContainerExited):
-            reason = format_exit_reason(await self.steps.add_exit_cause(state.container_id, event))
+            reason = format_exit_reason(await self.steps.add_exit_cause(state, event))
         self.tasks.report_exit(state, reason)
         await self._clock.sleep(EXIT_REPORT_HOLD_S)
         self.tasks.unfreeze_report(state)

@@ -28,6 +28,7 @@ from dray.node.fence.fence import Fence
 from dray.node.guard.guard import Guard
 from dray.node.interfaces import Discovery, NodeNetwork
 from dray.node.resources.gpus import NvidiaGpus
+from dray.node.resources.memory_kills import MemoryKills
 from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.interface import Runtime
 from dray.node.session import early_renewal
@@ -51,6 +52,7 @@ class Host:
     rng: random.Random
     log: Logger
     session_settings: SessionSettings
+    memory_kills: MemoryKills
 
 
 async def join_cluster(host: Host, identity: Identity) -> tuple[Identity, NodeConfig]:
@@ -108,6 +110,7 @@ def make_agent(
         fence=fence or NullFence(),
         prepare_volumes=prepare_volumes,
         has_stalled=host.faults.has_stalled,
+        memory_kills=host.memory_kills,
     )
     retention = LogRetention(settings.log_retention_s, settings.log_archive_size)
     return Agent(
@@ -135,6 +138,7 @@ def make_host_monitor(
         gpus=NvidiaGpus(),
         slots=lambda: {task_id: state.slot for task_id, state in states().items()},
         log=host.log,
+        memory_kills=host.memory_kills,
     )
 
 

@@ -23,9 +23,11 @@ from dray.node.resources.core.capacity import (
     compute_system_reserve,
     find_disk_faults,
 )
+from dray.node.resources.core.memory_pressure import PressureTracker
 from dray.node.resources.core.port_schedule import PortPollSchedule
 from dray.node.resources.core.usage_history import UsageRecorder, UsageSample
 from dray.node.resources.gpus import GpuReading, GpuSource
+from dray.node.resources.memory_kills import MemoryKills
 from dray.node.resources.proc_files import (
     CgroupFiles,
     TaskReading,
@@ -70,6 +72,7 @@ class HostMonitor:
         gpus: GpuSource | None = None,
         log: Logger | None = None,
         slots: Callable[[], Mapping[TaskId, SlotKey]] = dict,
+        memory_kills: MemoryKills | None = None,
     ) -> None:
         """Make a monitor; nothing is measured yet.
 
@@ -98,6 +101,9 @@ class HostMonitor:
         self.usage_recorder = UsageRecorder()
         self._host_reading: HostReading | None = None
         self._usage = NodeUsage()
+        self._host_usage = NodeUsage()  # without what follows from the tasks' usage
+        self._pressure = PressureTracker()
+        self._memory_kills = memory_kills or MemoryKills(clock)
         self._cgroup_by_container: dict[str, CgroupFiles] = {}
         self._last_reading_by_task: dict[TaskId, tuple[str, TaskReading]] = {}
         self._port_schedule = PortPollSchedule()
@@ -137,7 +143,9 @@ class HostMonitor:
         self.boot_id = self.boot_id or await asyncio.to_thread(read_boot_id)
         data = self.engine_info.data_root if self.engine_info is not None else ""
         reading = await asyncio.to_thread(read_host_counters, data, self._clock.monotonic_s())
-        self._usage = compute_node_usage(self._host_reading, reading)
+        self._host_usage = compute_node_usage(self._host_reading, reading)
+        if not self._usage.memory_total_bytes:  # the tasks have not been measured yet
+            self._usage = self._host_usage
         self._host_reading = reading
         directories = [str(self._data_directory)]
         if self.engine_info is not None and self.engine_info.images_in_containerd:
@@ -203,6 +211,12 @@ class HostMonitor:
                 used[slot] = now if other is None else now.plus(other)  # an update may run two
         self._last_reading_by_task = readings
         self._task_usages = tuple(usages)
+        assert self._host_reading is not None
+        reserve = compute_system_reserve(self._host_reading, *self._reserve)
+        kills = await self._memory_kills.list_recent(containers)
+        self._usage = self._pressure.update(
+            self._host_usage, self._host_reading, reserve, usages, kills
+        )
         host_sample = UsageSample(self._usage.cpu_millis, self._usage.memory_bytes)
         self.usage_recorder.record_sample(at_s, host_sample, used)
 
@@ -368,6 +382,7 @@ def _compute_task_usage(task_id: TaskId, before: TaskReading | None, now: TaskRe
         block_write_bytes=now.block_write_bytes,
         pids=now.pids,
         connections_millis=connections_millis,
+        cache_bytes=now.cache_bytes // _MEMORY_ROUNDING_BYTES * _MEMORY_ROUNDING_BYTES,
     )
 
 

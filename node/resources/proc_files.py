@@ -20,6 +20,7 @@ from dray.node.resources.core.capacity import ContainerCounters, DiskReading, Ho
 from dray.node.resources.core.mounts import parse_network_mounts
 
 _PRESSURE_PATTERN = re.compile(r"some avg10=([0-9.]+)")
+_ZFS_PATTERN = re.compile(r"^(size|c_min) +\d+ +(\d+)$", re.MULTILINE)
 _FILE_BYTES_MAX: Final = 65_536
 _MOUNTINFO_BYTES_MAX: Final = 4_194_304  # a container has several, of 300 B each
 _TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
@@ -43,7 +44,7 @@ def read_host_counters(engine_data: str, at_s: float) -> HostReading:
         cpus=psutil.cpu_count() or 1,
         cpu_busy_s=busy_s,
         memory_total_bytes=memory.total,
-        memory_available_bytes=memory.available,
+        memory_available_bytes=min(memory.total, memory.available + _read_zfs_cache_bytes()),
         pids=len(psutil.pids()),
         pids_max=int(_read_text("/proc/sys/kernel/pid_max") or "32768"),
         engine_disk=read_disk(engine_data or "/"),
@@ -53,6 +54,12 @@ def read_host_counters(engine_data: str, at_s: float) -> HostReading:
         etcd_disk_full=is_etcd_disk_full(),
         mounts=parse_network_mounts(_read_mountinfo()),
     )
+
+
+def _read_zfs_cache_bytes() -> int:
+    """Return what ZFS would give up of its cache, which the kernel does not count as available."""
+    stats = dict(_ZFS_PATTERN.findall(_read_text("/proc/spl/kstat/zfs/arcstats")))
+    return max(0, int(stats.get("size", 0)) - int(stats.get("c_min", 0)))
 
 
 def read_boot_id() -> str:
@@ -134,6 +141,7 @@ class TaskReading:
     block_write_bytes: int
     connections: int = 0
     network_tx_packets: int = 0
+    cache_bytes: int = 0
 
 
 def find_cgroup(pid: int) -> CgroupFiles | None:
@@ -197,7 +205,19 @@ def read_task_counters(group: CgroupFiles, at_s: float) -> TaskReading | None:
         written,
         _read_accepted_connections(group.pid),
         sent_packets,
+        _compute_cache_bytes(stat, max(0, memory - unused), is_v2=group.is_v2),
     )
+
+
+def _compute_cache_bytes(stat: bytes, working_set_bytes: int, *, is_v2: bool) -> int:
+    """Return the reclaimable part of a working set; shared memory and tmpfs files are not."""
+    if is_v2:
+        cache_bytes = sum(
+            _parse_counter(stat, key) for key in (b"active_file", b"slab_reclaimable")
+        )
+        return min(cache_bytes, working_set_bytes)
+    needed_bytes = sum(_parse_counter(stat, key) for key in (b"total_rss", b"total_shmem"))
+    return max(0, working_set_bytes - needed_bytes)
 
 
 def read_container_counters(group: CgroupFiles) -> ContainerCounters | None:

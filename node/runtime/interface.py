@@ -163,6 +163,7 @@ class Container:
         has_task_scoped_volumes: As in its request.
         failed_checks_unix_s: Start and end of the health checks that make it UNHEALTHY. Those that
             the engine no longer lists are estimated, as one span.
+        has_memory_limit: Whether its memory is limited.
     """
 
     container_id: str
@@ -183,6 +184,7 @@ class Container:
     volumes: tuple[MountedVolume, ...] = ()
     has_task_scoped_volumes: bool = False
     failed_checks_unix_s: tuple[tuple[float, float], ...] = ()
+    has_memory_limit: bool = False
 
 
 @dataclass(frozen=True, slots=True)

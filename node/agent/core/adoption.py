@@ -180,6 +180,7 @@ def make_exit_event(container: Container, *, is_reboot: bool = False) -> Contain
     return ContainerExited(
         container.exit_code,
         oom_killed=container.oom_killed,
+        is_over_limit=container.has_memory_limit,  # unless the kernel's log says otherwise
         error=container.error,
         is_reboot=is_reboot,
     )

@@ -30,6 +30,7 @@ from dray.model import (
     string_map,
 )
 from dray.names import ClusterId, TaskId, dns_label
+from dray.node.agent.core.oom_scores import choose_oom_score
 from dray.node.runtime.interface import (
     ContainerIdentity,
     ContainerNetwork,
@@ -190,6 +191,7 @@ def build_container_request(
     # Programs ask Docker for their own container by their host name: it stays the engine's, the id.
     keeps_id = reaches_docker(template.container)
     hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
+    oom_score = choose_oom_score(work.spec_entry, is_new=True)
     return ContainerRequest(
         name=format_container_name(work),
         identity=work.identity,
@@ -197,7 +199,7 @@ def build_container_request(
             template.container,
             mounts=mounts,
             security=security,
-            limits=_apply_default_limits(work.spec_entry),
+            limits=replace(_apply_default_limits(work.spec_entry), oom_score_adj=oom_score),
             labels=string_map(_build_swarm_labels(work) | dict(template.container.labels)),
         ),
         network=network,

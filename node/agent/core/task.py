@@ -181,6 +181,7 @@ class ContainerExited:
         has_lease_expired: It is a singleton that was killed because its lease expired, which does
             not count as a failure either.
         is_fenced: It was stopped because a volume's write lease expired; not a failure either.
+        is_over_limit: A kill for memory was due to its own limit, rather than to a full node.
     """
 
     exit_code: int | None
@@ -191,6 +192,7 @@ class ContainerExited:
     report_delay_s: float = 0.0
     has_lease_expired: bool = False
     is_fenced: bool = False
+    is_over_limit: bool = False
 
     @property
     def is_caused_by_task(self) -> bool:
@@ -715,8 +717,10 @@ def _describe_exit(event: ContainerExited) -> str:
         return REASON_BY_CAUSE[StopCause.LEASE_EXPIRED]
     if event.is_fenced:
         return REASON_BY_CAUSE[StopCause.FENCED]
+    if event.oom_killed and event.is_over_limit:
+        return "it was killed: out of memory, over its limit (raise that, or reduce its memory use)"
     if event.oom_killed:
-        return "it was killed: out of memory (raise its memory limit, or reduce its memory use)"
+        return "it was killed: out of memory, the node was full"
     if event.error:
         return event.error
     if event.exit_code is None:

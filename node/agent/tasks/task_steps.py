@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.errors import DrayError
-from dray.model import Mount, PullPolicy, RestartCondition, ServiceKey, SlotKey
+from dray.model import MemoryKill, Mount, PullPolicy, RestartCondition, ServiceKey, SlotKey
 from dray.names import TaskId
 from dray.node.agent.core.adoption import explain_foreign_container, make_exit_event
 from dray.node.agent.core.anonymous_volumes import substitute_anonymous_volumes
@@ -61,6 +61,7 @@ from dray.node.agent.tasks.lifecycle import run_hook, stop_container
 from dray.node.agent.tasks.write_leases import LEASE_POLL_INTERVAL_S, NullFence, WriteLeaseGate
 from dray.node.core.running_requests import has_running_request
 from dray.node.interfaces import AttachRefused, NodeNetwork, TaskNetworkAttachment
+from dray.node.resources.memory_kills import MemoryKills
 from dray.node.runtime.core.exits import KILLED_EXIT_CODE, OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.core.volumes import VolumePlan, build_volume_request, plan_volumes
 from dray.node.runtime.interface import (
@@ -204,6 +205,7 @@ class TaskStepExecutor:
         write_leases: WriteLeaseGate | None = None,
         prepare_volumes: VolumePreparer | None = None,
         on_volumes_used: Callable[[list[str]], None] = lambda _: None,
+        memory_kills: MemoryKills | None = None,
     ) -> None:
         """Make the steps.
 
@@ -237,6 +239,7 @@ class TaskStepExecutor:
         self._contents = contents
         self._context = services
         self._clock = clock
+        self._memory_kills = memory_kills or MemoryKills(clock)
         self._precreated_by_task: dict[TaskId, _Precreated] = {}
         self._removals: dict[ContainerIdentity | None, asyncio.Task[TaskEvent | None]] = {}
 
@@ -598,7 +601,7 @@ class TaskStepExecutor:
         if not ended.exit_code or predict_restart_delay_s(state, ended, rules, now) is not None:
             return ended
         self._context.on_process_exited(container_id, may_return=False)  # before the log is read
-        ended = await self.add_exit_cause(container_id, ended, LOG_TAIL_TIMEOUT_S)
+        ended = await self.add_exit_cause(state, ended, LOG_TAIL_TIMEOUT_S)
         return replace(ended, report_delay_s=self._clock.monotonic_s() - now.monotonic_s)
 
     async def _stop_abandoned_terminal(self, work: AttemptSpec, state: TaskState) -> None:
@@ -613,7 +616,7 @@ class TaskStepExecutor:
         return ClockReading(self._clock.monotonic_s(), self._clock.unix_s())
 
     async def add_exit_cause(
-        self, container_id: str, ended: ContainerExited, timeout_s: float = LOG_TAIL_QUICK_TIMEOUT_S
+        self, state: TaskState, ended: ContainerExited, timeout_s: float = LOG_TAIL_QUICK_TIMEOUT_S
     ) -> ContainerExited:
         """Add the cause to an exit event, from the engine and the container's log tail.
 
@@ -621,9 +624,16 @@ class TaskStepExecutor:
             ended: What is known of its end.
             timeout_s: Limit for reading its output.
         """
+        task_id, container_id = state.task_id, state.container_id
         if ended.exit_code == KILLED_EXIT_CODE and not ended.oom_killed:
             with contextlib.suppress(DrayError):
                 ended = replace(ended, oom_killed=await self._runtime.was_oom_killed(container_id))
+        if ended.exit_code == KILLED_EXIT_CODE or ended.oom_killed:
+            # Docker's flag also stays set after a kill that the container survived long ago.
+            is_killed = ended.oom_killed and ended.exit_code == KILLED_EXIT_CODE
+            presumed = MemoryKill(task_id, 0, ended.is_over_limit) if is_killed else None
+            if kill := await self._memory_kills.explain_exit(task_id, container_id, presumed):
+                ended = replace(ended, oom_killed=True, is_over_limit=kill.is_over_limit)
         if ended.exit_code and not ended.detail:
             ended = replace(ended, detail=await self._read_log_tail(container_id, timeout_s))
         return ended

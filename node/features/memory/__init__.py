@@ -1,0 +1,1 @@
+"""Keeps the order in which the kernel kills containers for memory."""

@@ -1,0 +1,112 @@
+"""A node's memory pressure, its kills for memory, and what it uses outside its tasks."""
+
+import pytest
+
+from dray.cluster.memory import GIB, MIB
+from dray.model import MemoryKill, TaskUsage
+from dray.node.resources.core.capacity import (
+    DiskReading,
+    HostReading,
+    SystemReserve,
+    compute_node_usage,
+)
+from dray.node.resources.core.memory_pressure import PressureTracker
+from dray.node.resources.memory_kills import KernelKill, MemoryKills, parse_kills
+from dray.node.resources.proc_files import CgroupFiles, read_task_counters
+
+CONTAINER = "c0" * 32
+
+
+class Host:
+    def __init__(self, total=10 * GIB):
+        self.tracker, self.total, self.now_s = PressureTracker(), total, 0
+
+    def monotonic_s(self):
+        return self.now_s
+
+    def run(self, seconds, available, *, tasks=(), kills=(), stall=0):
+        for _ in range(seconds // 5):
+            self.now_s += 5
+            disk = DiskReading("/", 0, 0)
+            reading = HostReading(self.now_s, 2, 0, self.total, available, 1, 9, disk, 0, stall)
+            usage, reserve = compute_node_usage(None, reading), SystemReserve(50, GIB)
+            usage = self.tracker.update(usage, reading, reserve, tasks, kills)
+        return usage
+
+
+def test_only_sustained_low_memory_is_a_fault_and_it_ends_after_a_minute():
+    host = Host()
+    assert not host.run(10, 100 * MIB).memory_fault
+    assert not host.run(5, 5 * GIB).memory_fault
+    low = host.run(20, 280 * MIB)
+    assert "280 MiB of 10.0 GiB" in low.memory_fault
+    assert low.memory_missing_bytes == 1000 * MIB
+    recovering = host.run(55, 5 * GIB)
+    assert (recovering.memory_fault, recovering.memory_missing_bytes) == (low.memory_fault, 0)
+    assert not host.run(5, 5 * GIB).memory_fault
+
+
+def test_a_large_host_needs_no_tenth_of_its_memory_free():
+    assert not Host(512 * GIB).run(60, 6 * GIB).memory_fault
+
+
+@pytest.mark.parametrize("is_over_limit", [False, True])
+def test_a_kill_is_a_fault_only_if_the_node_was_full(is_over_limit):
+    usage = Host().run(5, 5 * GIB, kills=[MemoryKill("t", GIB, is_over_limit)])
+    assert bool(usage.memory_fault) is not is_over_limit
+
+
+def test_stalls_are_a_fault_only_while_memory_is_scarce():
+    assert not Host().run(60, 5 * GIB, stall=600).memory_fault
+    assert Host().run(60, 1500 * MIB, stall=600).memory_fault
+
+
+def test_other_programs_count_beyond_the_reserve_and_without_noise():
+    host, tasks = Host(), [TaskUsage("t", memory_bytes=5 * GIB, cache_bytes=3 * GIB)]
+    assert host.run(10, 4 * GIB, tasks=tasks).other_memory_bytes == 3 * GIB
+    assert host.run(10, 4 * GIB + 20 * MIB, tasks=tasks).other_memory_bytes == 3 * GIB
+    assert host.run(5, 4 * GIB).other_memory_bytes == 3 * GIB  # the task is not measured once
+    assert host.run(5, 7 * GIB, tasks=tasks).other_memory_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("is_v2", "stat"),
+    [
+        (True, "anon 200\ninactive_file 300\nactive_file 350\nslab_reclaimable 50\n"),
+        (False, "total_rss 200\ntotal_rss_huge 0\ntotal_shmem 100\ntotal_inactive_file 300\n"),
+    ],
+)
+def test_the_page_cache_is_reported_apart(tmp_path, is_v2, stat):
+    for name, text in (("cpu", "0"), ("memory", "1000"), ("stat", stat)):
+        (tmp_path / name).write_text(text)
+    paths = (tmp_path / name for name in ("cpu", "memory", "stat", "pids", "io"))
+    reading = read_task_counters(CgroupFiles(0, *paths, is_v2), 0)
+    assert (reading.memory_bytes, reading.cache_bytes) == (700, 400)
+
+
+@pytest.mark.parametrize("cgroup", [f"/docker/{CONTAINER}", f"/a.slice/docker-{CONTAINER}.scope"])
+@pytest.mark.parametrize(
+    ("full", "is_over_limit"),
+    [("global_oom", False), ("oom_memcg=/docker", False), ("oom_memcg={}", True)],
+)
+def test_the_kernel_log_tells_a_limit_from_a_full_node(cgroup, full, is_over_limit):
+    head = f"oom-kill:constraint=X,nodemask=(null),cpuset={CONTAINER},mems_allowed=0"
+    sizes = "total-vm:9000kB, anon-rss:2000kB, file-rss:4kB, shmem-rss:48kB, UID:0"
+    records = [
+        f"6,7,1,-;{head},{full.format(cgroup)},task_memcg={cgroup},task=dd,pid=42,uid=0\n",
+        f"3,8,2,-;Out of memory: Killed process 42 (dd) {sizes}\n",
+        f"6,9,3,-;{head},global_oom,task_memcg=/user.slice,task=vi,pid=43,uid=0\n",
+        f"3,10,4,-;Out of memory: Killed process 43 (vi) {sizes.replace('2000', '1')}\n",
+    ]
+    assert parse_kills(records) == [KernelKill(7, CONTAINER, is_over_limit, 2 * MIB)]
+
+
+async def test_a_logged_kill_overrides_the_presumed_one_and_expires():
+    clock, logged = Host(), [[KernelKill(1, CONTAINER, False, MIB), KernelKill(2, "other", False)]]
+    kills = MemoryKills(clock, lambda: logged.pop() if logged else [])
+    assert await kills.list_recent({}) == []
+    kill = await kills.explain_exit("t", CONTAINER, MemoryKill("t", 0, is_over_limit=True))
+    assert await kills.list_recent({}) == [kill] == [MemoryKill("t", MIB)]
+    assert await kills.explain_exit("u", "stopped by hand", None) is None
+    clock.now_s = 61
+    assert await kills.list_recent({"t": CONTAINER}) == []
