@@ -31,6 +31,9 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.planning.replication.drains import list_drain_moves
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.trial_placement import (
+    TrialPlacement,
+)
 from dray.scheduler.planning.round.fault_isolation import plan_with_fault_isolation
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.plan import RoundPlan, plan_round, with_leaving_tasks
@@ -165,9 +168,10 @@ class DryRunPlanner:
             groups = with_leaving_tasks(build_task_groups(after, wanted), planned.plan, task_index)
             for group in groups:
                 nodes |= dict.fromkeys(group.slots, node_refusals(view, group))
+        trials = TrialPlacement(self._environment.placement_rules)
         drain_moves = (
             move
-            for move in list_drain_moves(ReplicationView(after, observed, now_unix_s))
+            for move in list_drain_moves(ReplicationView(after, observed, now_unix_s, trials))
             if project in ("", move.slot.project) and only in (None, move.slot.service_key)
         )
         return PlanPreview(

@@ -17,7 +17,6 @@ from dray.scheduler.features.volumes.core import leases, promotion
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.health import (
     GRACE_S,
-    GroupHealth,
     HolderHealth,
     ImageCheck,
     describe_problem_change,
@@ -40,6 +39,7 @@ from dray.scheduler.features.volumes.lease_sync import LeaseSync
 from dray.scheduler.features.volumes.node_cleanup import NodeCleanup
 from dray.scheduler.features.volumes.rounds import find_due_time, run_round
 from dray.scheduler.features.volumes.runner import Runner
+from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.features.volumes.steps.replicas import inspect_replicas
 from dray.scheduler.features.volumes.term import Change
 from dray.scheduler.planning.replication.drains import explain_immovable, list_drain_targets
@@ -164,8 +164,14 @@ class ReplicationLoop:
                 for node_id, holder in health.holders.items()
                 if holder.holder_failures >= REFUSALS_UNTIL_REPLACED
             ]
+            obstructed = [n for n, check in health.image_checks.items() if check.is_obstructed]
             holders = choose_holders(
-                view, group, synced=health.synced, failing=failing, load_by_node=load
+                view,
+                group,
+                synced=health.synced,
+                failing=failing,
+                load_by_node=load,
+                obstructed=obstructed,
             )
         witnesses = None
         is_revoked = any(lease.is_revoked for v in group.volumes for lease in v.state.leases)
@@ -259,21 +265,31 @@ class ReplicationLoop:
     def _start_image_checks(self, view: ReplicationView, group: VolumeGroup) -> None:
         """Keep the images on the holders: the lost node may be the only other one with them."""
         health, images = self._term.health_of(group), list_group_images(view.snapshot, group)
+        revisions = tuple(view.snapshot.services[key].revision for key in group.running_services)
         for node_id in filter(view.is_connected, health.synced):
             check = health.image_checks.get(node_id, ImageCheck())
-            is_due = images != check.images or self._clock.monotonic_s() >= check.due_at_s
+            is_changed = (images, revisions) != (check.images, check.revisions)
+            is_due = is_changed or self._clock.monotonic_s() >= check.due_at_s
             if is_due and node_id in group.holders:
-                work = partial(self._check_images, health, node_id, images)
+                work = partial(self._check_images, group, node_id, images, revisions)
                 self._start("images", (group.key, node_id), work)
 
     async def _check_images(
-        self, health: GroupHealth, node_id: NodeId, images: tuple[ServiceImage, ...]
+        self,
+        group: VolumeGroup,
+        node_id: NodeId,
+        images: tuple[ServiceImage, ...],
+        revisions: tuple[int, ...],
     ) -> None:
-        failure = await self._term.images.pull(node_id, images)
+        health = self._term.health_of(group)
+        obstacle = await find_start_obstacle(self._term, group.running_services, node_id)
+        failure = await self._term.images.pull(node_id, images) or obstacle
         failures = health.image_checks.get(node_id, ImageCheck()).failures + 1 if failure else 0
         delay_s = Backoff(RETRY_INTERVAL_S, IMAGE_RETRY_INTERVAL_MAX_S).step_s(failures + 1)
         due_at_s = self._clock.monotonic_s() + (delay_s if failure else IMAGE_CHECK_INTERVAL_S)
-        health.image_checks[node_id] = ImageCheck(images, failure, failures, due_at_s)
+        health.image_checks[node_id] = ImageCheck(
+            images, failure, failures, due_at_s, bool(obstacle), revisions
+        )
 
     # ---- operations
 

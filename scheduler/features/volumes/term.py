@@ -33,6 +33,9 @@ from dray.scheduler.planning.replication.groups import (
     list_groups,
 )
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.trial_placement import (
+    TrialPlacement,
+)
 from dray.scheduler.state.environment import SchedulerEnvironment
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.events import EventDraft
@@ -67,6 +70,7 @@ class Term:
         """Begin a term; `fence` holds while it lasts."""
         self.environment = environment
         self.images = images
+        self.trials = TrialPlacement(environment.placement_rules)
         self.clock = environment.clock
         self.epoch_number = (epoch.generation << 48) + epoch.create_revision  # in the same order
         self.copy_locks: defaultdict[tuple[NodeId, str], asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -90,7 +94,7 @@ class Term:
         if state is None:
             raise NotLeader("this scheduler is no longer the leader", hint="try again")
         return ReplicationView(
-            self.environment.mirror.snapshot, state.observed, self.clock.unix_s()
+            self.environment.mirror.snapshot, state.observed, self.clock.unix_s(), self.trials
         )
 
     def list_groups(self, snapshot: Snapshot) -> list[VolumeGroup]:

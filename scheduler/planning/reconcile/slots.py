@@ -20,7 +20,7 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, replace
 
-from dray.model import AttemptState, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
+from dray.model import AttemptState, ServiceKey, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import (
@@ -108,6 +108,7 @@ class UnchangedSlotCheck:
         self._context = context
         self._spec = spec
         self._revision = revision
+        self._is_sidecar = bool(spec.task.lenders)
         self._departures_by_task = context.departures_by_task
         self._may_stay_by_node: dict[NodeId, bool] = {}
 
@@ -125,6 +126,8 @@ class UnchangedSlotCheck:
         if self._departures_by_task and task.task_id in self._departures_by_task:
             return False
         if pinned_to is not None and pinned_to != node_id:
+            return False
+        if self._is_sidecar and _is_sidecar_left_behind(self._context, self._spec, items[0]):
             return False
         is_home = self._may_stay_by_node.get(node_id)
         if is_home is None:
@@ -444,8 +447,24 @@ def _reason_to_move(
         return ActionReason.NODE_ISOLATED
     if slot.spec is not None and not _is_node_still_eligible(context, slot.spec, item.node_id):
         return ActionReason.NODE_UNSUITABLE
+    if slot.spec is not None and _is_sidecar_left_behind(context, slot.spec, item):
+        return ActionReason.NODE_UNSUITABLE
     leaving = context.departures_by_task.get(item.task.task_id)
     return leaving.reason if leaving is not None and slot.may_leave_node else None
+
+
+def _is_sidecar_left_behind(
+    context: PlanningContext, spec: ServiceSpec, item: AssignedTask
+) -> bool:
+    """Return whether a service whose namespace a task shares has tasks only on other nodes."""
+    key = item.task.slot.service_key
+    record = context.snapshot.service_revision(key, item.task.service_revision)
+    for name in (record.spec if record else spec).task.lenders:
+        slots = context.assigned_tasks.get(ServiceKey(key.project, name), {})
+        nodes = {other.node_id for tasks in slots.values() for other in tasks}
+        if nodes and item.node_id not in nodes:
+            return True
+    return False
 
 
 def _is_node_still_eligible(context: PlanningContext, spec: ServiceSpec, node_id: NodeId) -> bool:

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from dray.model import Availability, NodeCondition
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost
+from dray.scheduler.planning.reconcile.data.member_sets import list_member_pins
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import not_ready_reason
 from dray.scheduler.planning.replication.groups import VolumeGroup
+from dray.scheduler.planning.replication.trial_placement import (
+    TrialPlacement,
+    list_sidecars,
+    list_slots,
+)
 from dray.scheduler.store.core.snapshot import Snapshot
 
 
@@ -21,6 +27,7 @@ class ReplicationView:
     snapshot: Snapshot
     observed: ObservedState
     now_unix_s: float
+    trials: TrialPlacement = field(default_factory=TrialPlacement, compare=False)
 
     def name_of(self, node_id: NodeId) -> str:
         """Return a node's name, or its id if it was removed."""
@@ -73,8 +80,8 @@ class ReplicationView:
                 return f"{record.name} {reason} of {key.project}/{key.service}"
         return ""
 
-    def explain_unsuitable(self, group: VolumeGroup, node_id: NodeId) -> str:
-        """Return why a group's services could not start on a node now; empty: they could."""
+    def explain_unavailable(self, node_id: NodeId) -> str:
+        """Return why a node takes no tasks now; empty: it does."""
         record, name = self.snapshot.nodes.get(node_id), self.name_of(node_id)
         if record is None:
             return "its node was removed"
@@ -82,24 +89,38 @@ class ReplicationView:
             return f"{name} is {'drained' if self.is_drained(node_id) else 'paused'}"
         if reason := not_ready_reason(self.snapshot, self.observed, node_id):
             return f"{name} takes no tasks: {reason}"
-        if reason := self.explain_ineligible(group, node_id):
-            return reason
-        return "" if self._has_capacity(group, node_id) else f"{name} lacks free CPU or memory"
+        return ""
 
-    def _has_capacity(self, group: VolumeGroup, node_id: NodeId) -> bool:
-        info, assignment = self.observed.nodes[node_id].info, self.snapshot.assignments.get(node_id)
-        wanted = [
-            (spec.task.reservations, spec.mode.replicas)
-            for spec in group.services.values()
-            if not spec.dray.schedule
-        ]
-        if info is None or not any(r.cpu_millis or r.memory_bytes for r, _ in wanted):
-            return True
-        for task in assignment.tasks if assignment else ():
-            record = self.snapshot.service_revision(task.slot.service_key, task.service_revision)
-            if record is not None and task.slot.service_key not in group.services:
-                wanted.append((record.spec.task.reservations, 1))
+    def explain_unsuitable(
+        self, group: VolumeGroup, node_id: NodeId, *, with_sidecars: bool = True
+    ) -> str:
+        """Return why a group's services could not start on a node now; empty: they could.
+
+        A failover goes without `with_sidecars`: a database without its exporter beats none.
+        """
         return (
-            sum(r.cpu_millis * count for r, count in wanted) <= info.capacity.cpu_millis
-            and sum(r.memory_bytes * count for r, count in wanted) <= info.capacity.memory_bytes
+            self.explain_unavailable(node_id)
+            or self.explain_misfit(group, node_id, with_sidecars=with_sidecars)
+            or (self._explain_pinned_sidecar(group, node_id) if with_sidecars else "")
         )
+
+    def explain_misfit(
+        self, group: VolumeGroup, node_id: NodeId, *, with_sidecars: bool = True
+    ) -> str:
+        """Return why placement would refuse a group even if a node were ready; empty: it fits."""
+        snapshot, services = self.snapshot, group.running_services
+        sidecars = list_sidecars(snapshot, services) if with_sidecars else ()
+        return self.explain_ineligible(group, node_id) or self.trials.explain_refusal(
+            snapshot, self.observed.nodes, list_slots(snapshot, (*services, *sidecars)), node_id
+        )
+
+    def _explain_pinned_sidecar(self, group: VolumeGroup, node_id: NodeId) -> str:
+        for slot in list_slots(self.snapshot, list_sidecars(self.snapshot, group.running_services)):
+            for pin in list_member_pins(self.snapshot, slot):
+                if pin.node_id != node_id:
+                    name = f"{slot.project}/{slot.service}"
+                    return (
+                        f"the sidecar {name} needs {pin.volume} on {self.name_of(pin.node_id)}; "
+                        f"run `dray stop {name}` first"
+                    )
+        return ""

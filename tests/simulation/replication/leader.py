@@ -72,6 +72,7 @@ class SimLeader:
             leadership=SimpleNamespace(leader_state=lambda: self),
             random_bytes=world.rng.randbytes,
             sealer=NO_SEALER,
+            placement_rules=None,
             certificates=SimpleNamespace(derive_key=str.encode),
         )
         term = Term(environment, self._fence, self.epoch, SimpleNamespace(pull=self._pull))

@@ -11,7 +11,7 @@ from copy import copy
 from dataclasses import replace
 from typing import Final
 
-from dray.model import GLOBAL_KINDS, JOB_KINDS, SlotKey
+from dray.model import GLOBAL_KINDS, JOB_KINDS, AttemptState, Health, SlotKey
 from dray.names import NodeId
 from dray.scheduler.features.risks.core.effects import (
     DATA_LOSS,
@@ -27,11 +27,16 @@ from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.members import list_down_members
 from dray.scheduler.planning.replication.drains import list_movable_volumes
+from dray.scheduler.planning.replication.trial_placement import (
+    list_sidecars,
+    list_slots,
+)
 from dray.scheduler.store.core.keys import drain_key
 from dray.views import CheckDrainResponse
 from dray.views.text import join_truncated
 
 _LISTED_MAX: Final = 100
+_PROVEN_UPTIME_S: Final = 5.0  # without a health check, a crash loop runs at times too
 
 
 def check_drain(base: Baseline) -> Steps[CheckDrainResponse]:
@@ -47,6 +52,7 @@ def check_drain(base: Baseline) -> Steps[CheckDrainResponse]:
     earlier = _find_earlier_drains(base, nodes)
     waits = [
         *_list_unfinished_moves(base, nodes, movable),
+        *_list_unproven_moves(base, nodes),
         *_list_absent_managers(base, nodes, earlier),
         *_list_absent_peers(base, loss.stopped, nodes, earlier),
         *(risk.effect for risk in risks if risk.severity == UNKNOWN),
@@ -89,6 +95,34 @@ def _list_unfinished_moves(
         busy.update(f"volume {name}" for name in list_movable_volumes(base.snapshot, node_id))
     if busy:
         yield f"{join_truncated(sorted(busy), NAMES_SHOWN_MAX)} must still move or finish"
+
+
+def _list_unproven_moves(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:
+    """Yield the services that this drain has moved with their data, and that do not serve yet."""
+    snapshot = base.snapshot
+    drains = {snapshot.mod_revisions.get(drain_key(node_id)) for node_id in nodes}
+    for group in base.volume_groups:
+        promotions, services = group.volumes[0].state.promotions, group.running_services
+        if group.node_id in nodes or not any(item.drain_revision in drains for item in promotions):
+            continue
+        for slot in list_slots(snapshot, (*services, *list_sidecars(snapshot, services))):
+            if not _has_started_well(base, slot, group.node_id):
+                name = service_display_name(slot.service_key)
+                yield f"{name} does not serve on {base.context.node_name(group.node_id)} yet"
+
+
+def _has_started_well(base: Baseline, slot: SlotKey, node_id: NodeId) -> bool:
+    """Return whether a slot is healthy on a node, has kept running there, or has completed."""
+    context = base.context
+    for item in context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ()):
+        if item.node_id != node_id or not (attempt := context.latest_attempt(item)):
+            continue
+        is_done = attempt.state is AttemptState.COMPLETED and context.has_reported_final_exit(item)
+        uptime_s = abs(context.now_unix_s - attempt.started_unix_s)  # the node's clock may be ahead
+        is_proven = attempt.health is Health.HEALTHY or uptime_s >= _PROVEN_UPTIME_S
+        if is_done or attempt.is_asleep or (is_proven and context.is_task_serving(item)):
+            return True
+    return False
 
 
 def _describe_turn(base: Baseline, earlier: Set[NodeId]) -> str:

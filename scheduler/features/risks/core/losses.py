@@ -45,6 +45,9 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import (
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.trial_placement import (
+    TrialPlacement,
+)
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.records import VolumePin
@@ -77,6 +80,7 @@ class Baseline:
         self._large_domains = [nodes for nodes in domains.values() if len(nodes) > 1]
         self.anonymous_data: dict[SlotKey, list[tuple[NodeId, str]]] = {}
         self.columns = ClusterViewBuilder(rules)
+        self.trials = TrialPlacement(rules)
         self.plain_groups: dict[ServiceKey, TaskGroup] = {}
         self.volume_groups: list[VolumeGroup] = []
         self.serving: defaultdict[ServiceKey, dict[int, set[NodeId]]] = defaultdict(dict)
@@ -329,13 +333,19 @@ def _promote_replica(base: Baseline, loss: Loss, group: VolumeGroup) -> None:
     """Fail a group of replicated volumes over, or note why that would not happen."""
     rehearsal, ages_s = loss.rehearsal, base.facts.replica_ages_s.get(group.key, {})
     rehearsal.apply_steps()
-    view = ReplicationView(rehearsal.snapshot, rehearsal.observed, base.context.now_unix_s)
+    view = ReplicationView(
+        rehearsal.snapshot, rehearsal.observed, base.context.now_unix_s, base.trials
+    )
     keys = [volume.key for volume in group.volumes]
     obstacle = base.facts.failover_obstacles.get(group.key)
     if obstacle := obstacle or explain_no_failover(view, group, ages_s):
         loss.obstacles.update(dict.fromkeys(keys, obstacle))
         return
-    age_s, holder = min((s, n) for n, s in ages_s.items() if not view.explain_unsuitable(group, n))
+    age_s, holder = min(
+        (s, n)
+        for n, s in ages_s.items()
+        if not view.explain_unsuitable(group, n, with_sidecars=False)
+    )
     loss.failovers.update(dict.fromkeys(keys, age_s + WRITE_LEASE_S))
     rehearsal.store_pins(
         [pin_volume_to_node(view.snapshot, k, holder, view.now_unix_s, is_made=True) for k in keys]

@@ -77,12 +77,16 @@ class ImageCheck:
         failure: Why it lacks one; empty: it has them all.
         failures: Failed attempts in a row.
         due_at_s: When it is asked again.
+        is_obstructed: The failure is that of this node alone, so another holder may do better.
+        revisions: Those of the services at that time.
     """
 
     images: tuple[ServiceImage, ...] = ()
     failure: str = ""
     failures: int = 0
     due_at_s: float = 0.0
+    is_obstructed: bool = False
+    revisions: tuple[int, ...] = ()
 
 
 @dataclass(slots=True)
@@ -172,18 +176,20 @@ def _measure_ages_s(health: GroupHealth, now_s: float) -> dict[NodeId, float]:
 def _list_replica_problems(
     view: ReplicationView, group: VolumeGroup, health: GroupHealth
 ) -> Iterator[str]:
+    # With volume_loss, `_explain_lasting_obstacle` reports a lack of capacity.
+    explain_unusable = view.explain_ineligible if group.loss_max_s else view.explain_misfit
     for node_id in group.holders:
         holder, name = health.holders.get(node_id, HolderHealth()), view.name_of(node_id)
         if not view.is_connected(node_id) and view.seconds_in_condition(node_id) > GRACE_S:
             yield f"its replica on {name} is not updated: the node does not respond"
         elif holder.failures >= FAILURES_UNTIL_REPORTED:
             yield f"its replica on {name} is not updated: {holder.error}"
-        elif reason := view.explain_ineligible(group, node_id):
+        elif reason := explain_unusable(group, node_id):
             yield f"its replica could not be used: {reason}"
         elif holder.is_synced and holder.error:  # a warning of the volume's node
             yield holder.error
     others = [node for node in view.snapshot.nodes if node not in (group.node_id, *group.holders)]
-    reasons = [view.explain_unsuitable(group, node) for node in others]
+    reasons = [view.explain_unavailable(n) or view.explain_ineligible(group, n) for n in others]
     is_settled = view.seconds_in_condition(group.node_id) > GRACE_S or all(
         map(view.is_connected, others)
     )

@@ -25,6 +25,7 @@ def choose_holders(
     synced: Collection[NodeId],
     failing: Collection[NodeId],
     load_by_node: Mapping[NodeId, int],
+    obstructed: Collection[NodeId] = (),
 ) -> tuple[NodeId, ...]:
     """Return the holders that a group should have next.
 
@@ -32,38 +33,63 @@ def choose_holders(
         synced: The holders whose last round succeeded.
         failing: The nodes that repeatedly could not store a snapshot.
         load_by_node: The number of replicas on each node.
+        obstructed: The nodes that have reported why the services could not start there.
     """
     wanted_count = group.copies - 1
     holders = [node for node in group.holders if node in view.snapshot.nodes]
-    good = [node for node in holders if node not in failing and _may_stay(view, group, node)]
-    if len(done := [node for node in good if node in synced]) >= wanted_count:
-        return tuple(done[:wanted_count])
-    for _ in range(wanted_count - len(good)):
-        taken = (group.node_id, *holders)
-        candidates = [
-            node
-            for node in view.snapshot.nodes
-            if node not in taken
-            and node not in failing
-            and not view.explain_unsuitable(group, node)
-        ]
-        if not candidates or len(holders) >= 2 * wanted_count + 2:
+    usable = [node for node in holders if node not in failing and _may_stay(view, group, node)]
+
+    def rank_fit(node: NodeId) -> int:
+        """Return 0 if all services could run there, 1 if all but sidecars, and otherwise 2."""
+        if node in obstructed or view.explain_misfit(group, node, with_sidecars=False):
+            return 2
+        return int(bool(view.explain_misfit(group, node)))
+
+    usable.sort(key=lambda node: (rank_fit(node), node not in synced))
+    chosen: list[NodeId] = []
+    for _ in range(wanted_count):
+        options = usable[:1]
+        if (not usable or rank_fit(usable[0])) and len(holders) < 2 * wanted_count + 2:
+            options += _list_candidates(view, group, (*holders, *failing), chosen, load_by_node)
+        if not options:
             break
-        zones = {view.zone_of(node) for node in (group.node_id, *good)}
-        peers = {node for key in group.services for node in list_peer_nodes(view.snapshot, key)}
-        *_, best = min(
-            (
-                node in peers,
-                view.zone_of(node) in zones,
-                load_by_node.get(node, 0),
-                view.name_of(node),
-                node,
-            )
-            for node in candidates
-        )
-        holders.append(best)
-        good.append(best)
-    return tuple(holders)
+        best = next((node for node in options if not rank_fit(node)), None)
+        chosen.append(best or min(options, key=rank_fit))
+        if chosen[-1] in usable:
+            usable.remove(chosen[-1])
+        else:
+            holders.append(chosen[-1])
+    is_complete = len(chosen) == wanted_count and all(
+        node in synced and node in group.holders for node in chosen
+    )
+    return tuple(node for node in holders if node in chosen or not is_complete)
+
+
+def _list_candidates(
+    view: ReplicationView,
+    group: VolumeGroup,
+    excluded: Collection[NodeId],
+    chosen: Collection[NodeId],
+    load_by_node: Mapping[NodeId, int],
+) -> list[NodeId]:
+    """Return the nodes that could become a holder beside the chosen ones, best first."""
+    zones = {view.zone_of(node) for node in (group.node_id, *chosen)}
+    peers = {node for key in group.services for node in list_peer_nodes(view.snapshot, key)}
+    candidates = (
+        node
+        for node in view.snapshot.nodes
+        if node != group.node_id and node not in excluded
+        if not (view.explain_unavailable(node) or view.explain_ineligible(group, node))
+    )
+    return sorted(
+        candidates,
+        key=lambda node: (
+            node in peers,
+            view.zone_of(node) in zones,
+            load_by_node.get(node, 0),
+            view.name_of(node),
+        ),
+    )
 
 
 def _may_stay(view: ReplicationView, group: VolumeGroup, node_id: NodeId) -> bool:

@@ -18,7 +18,6 @@ from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.features.volumes.core.operations import check_editable
-from dray.scheduler.planning.placement import TaskGroup, place
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.data.copies import (
@@ -28,7 +27,12 @@ from dray.scheduler.planning.reconcile.data.copies import (
 )
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_member_pins
 from dray.scheduler.planning.reconcile.data.users import find_owner_slots, list_services, list_tasks
-from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
+from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.trial_placement import (
+    TrialPlacement,
+    list_sidecars,
+    list_slots,
+)
 from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -79,10 +83,12 @@ def check_move(
     user: str | None = None,
     *,
     may_stop_member: bool = False,
+    trials: TrialPlacement | None = None,
 ) -> VolumeSpec:
     """Return the declaration of a volume that may move now; `user` None: it was authorized before.
 
     With `may_stop_member`, a running member of a set is no obstacle: the move itself stops it.
+    With `trials`, the node must also have the capacity and the ports for the services.
 
     Raises:
         DrayError: See `move_volume`.
@@ -113,11 +119,16 @@ def check_move(
         )
     # Before asking the user to stop them.
     check_placement(snapshot, list_services(snapshot, key), target, observed, action="move")
+    if trials and (reason := explain_misfit(snapshot, observed, key, node_id, trials)):
+        raise FailedPrecondition(
+            f"the services of volume {volume} could not start after the move: {reason}",
+            hint="choose another node, or first stop or move what is in their way",
+        )
     slots = [task.slot for _, task in list_tasks(snapshot, key)]
     if slots and not (may_stop_member and _is_only_data_of_member(snapshot, key, slots)):
         raise volume_in_use_error(slots[0].service_key)
     if slots:
-        _check_can_start(snapshot, observed, slots, node_id)
+        _check_may_stop(snapshot, observed, slots, target)
     old = snapshot.volume_pins.get(key)
     if old is not None and any(copy.node_id == node_id for copy in old.stale_copies):
         name, label = target.name, volume_display_name(snapshot, old)
@@ -139,8 +150,22 @@ def _is_only_data_of_member(snapshot: Snapshot, key: VolumeKey, slots: list[Slot
     )
 
 
-def _check_can_start(
-    snapshot: Snapshot, observed: NodeObservations, slots: list[SlotKey], node_id: NodeId
+def explain_misfit(
+    snapshot: Snapshot,
+    observed: NodeObservations,
+    key: VolumeKey,
+    node_id: NodeId,
+    trials: TrialPlacement,
+) -> str:
+    """Return why placement would refuse a volume's services on a node, once they are started."""
+    services, owners = list_services(snapshot, key), find_owner_slots(snapshot, key)
+    together = (*services, *(() if owners else list_sidecars(snapshot, services)))
+    slots = list_slots(snapshot, together, owners, with_stopped=True)
+    return trials.explain_refusal(snapshot, observed, slots, node_id)
+
+
+def _check_may_stop(
+    snapshot: Snapshot, observed: NodeObservations, slots: list[SlotKey], target: NodeRecord
 ) -> None:
     """Refuse to stop tasks for a node that could not take them, or would lack some data."""
     name = f"{slots[0].project}/{slots[0].service}"
@@ -149,14 +174,10 @@ def _check_can_start(
             f"{name} has data in an anonymous volume, which would stay behind",
             hint=f"if it may be lost, run `dray stop {name}` first",
         )
-    groups = [
-        TaskGroup(slot.service_key, snapshot.services[slot.service_key].spec, (slot,), 1, node_id)
-        for slot in slots
-    ]
-    view = ClusterViewBuilder().current_view(snapshot, ObservedState(observed))
-    for unplaced in place(view, groups).unplaced:
+    view = ReplicationView(snapshot, ObservedState(observed), 0.0)
+    if reason := view.explain_unavailable(target.node_id):
         raise FailedPrecondition(
-            f"{name} could not start after the move: {unplaced.explanation}",
+            f"{name} could not start after the move: {reason}",
             hint=f"choose another node; to move it anyway, run `dray stop {name}` first",
         )
 

@@ -32,6 +32,7 @@ from dray.scheduler.planning.replication.remains import (
 )
 from dray.scheduler.planning.rollout.advance import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.store.core.events import EventDraft
+from dray.scheduler.store.core.keys import drain_key
 from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeReplication
 from dray.units import format_duration
 
@@ -161,7 +162,7 @@ def choose_takeover(
         replica = find_replica(group.volumes, report)
         if replica is None:
             reasons.append(f"{view.name_of(node_id)} has no complete replica")
-        elif reason := view.explain_unsuitable(group, node_id):
+        elif reason := view.explain_unsuitable(group, node_id, with_sidecars=False):
             reasons.append(reason)
         else:
             loss_max_s = None if stopped_s is None else max(0.0, replica.age_s - stopped_s)
@@ -204,11 +205,12 @@ def promote_volumes(
 ) -> list[GroupVolume]:
     """Return the volumes with the pins of the replica; their old node becomes a holder."""
     others = tuple(node for node in (group.node_id, *group.holders) if node != takeover.node_id)
+    drain_revision = view.snapshot.mod_revisions.get(drain_key(group.node_id), 0)
     promoted = []
     for volume in group.volumes:
         old, snapshot_id = volume.pin, takeover.snapshot.snapshot_id
         promotion = ReplicaPromotion(
-            old.generation, lineage_of(old), snapshot_id, volume.state.leases
+            old.generation, lineage_of(old), snapshot_id, volume.state.leases, drain_revision
         )
         pin = pin_volume_to_node(
             view.snapshot, volume.key, takeover.node_id, view.now_unix_s, is_made=True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from dataclasses import replace
 from typing import Final
 
@@ -18,14 +19,20 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, require_pin
-from dray.scheduler.features.volumes.core.moves import check_placement, volume_in_use_error
+from dray.scheduler.features.volumes.core.moves import (
+    check_placement,
+    explain_misfit,
+    volume_in_use_error,
+)
 from dray.scheduler.features.volumes.core.releases import pin_new_lineage
+from dray.scheduler.planning.placement import PlacementRules
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     is_node_lost,
     pin_volume_to_node,
     stale_copy_on,
 )
+from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
 from dray.scheduler.planning.reconcile.data.users import (
     find_owner_slots,
     list_services,
@@ -33,6 +40,9 @@ from dray.scheduler.planning.reconcile.data.users import (
     strip_slot_suffix,
 )
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.trial_placement import (
+    TrialPlacement,
+)
 from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -104,7 +114,11 @@ def _list_sibling_directories(snapshot: Snapshot, key: VolumeKey) -> list[Volume
 
 
 def choose_restore_node(
-    snapshot: Snapshot, nodes: NodeObservations, volume: PolicyVolume, requested: str
+    snapshot: Snapshot,
+    nodes: NodeObservations,
+    volume: PolicyVolume,
+    requested: str,
+    rules: PlacementRules | None = None,
 ) -> NodeRecord:
     """Return the requested node; else the volume's own, that of its services' other data, or any.
 
@@ -117,6 +131,12 @@ def choose_restore_node(
     occupied = {
         pin.node_id for pin in _list_sibling_directories(snapshot, volume.key) if not pin.is_removed
     }
+    trials = TrialPlacement(rules)
+
+    def find_misfit(node: NodeRecord) -> str:
+        reasons = (explain_misfit(snapshot, nodes, key, node.node_id, trials) for key in keys)
+        return next(filter(None, reasons), "")
+
     if requested:
         node = find_node(snapshot, requested)
         if node.node_id in occupied:
@@ -125,6 +145,12 @@ def choose_restore_node(
                 hint="choose another node",
             )
         check_placement(snapshot, services, node, nodes, action="restore")
+        is_home = volume.pin is not None and volume.pin.node_id == node.node_id
+        if not is_home and (reason := find_misfit(node)):
+            raise FailedPrecondition(
+                f"the services of {volume.display_name} could not start there: {reason}",
+                hint="choose another node, or first stop or move what is in their way",
+            )
         return node
     pins = [snapshot.volume_pins[key] for key in keys if key in snapshot.volume_pins]
     for pin in pins:
@@ -146,23 +172,35 @@ def choose_restore_node(
             f"no ready node can run the services of {volume.display_name}",
             hint="see `dray node ls`, and check their placement constraints",
         )
+    ranked = _rank_nodes(snapshot, candidates, services, keys)
+    return next((node for node in ranked if not find_misfit(node)), ranked[0])
 
-    # `max_replicas_per_node` may keep a replica off the nodes of the others.
-    replica_nodes = {
+
+def _rank_nodes(
+    snapshot: Snapshot,
+    candidates: list[NodeRecord],
+    services: frozenset[ServiceKey],
+    keys: list[VolumeKey],
+) -> list[NodeRecord]:
+    """Sort nodes for related volumes: those without the data of other replicas or members first."""
+    pins = [snapshot.volume_pins[key] for key in keys if key in snapshot.volume_pins]
+    peers = Counter(
         pin.node_id
         for key, pin in snapshot.volume_pins.items()
-        if key.project == volume.key.project
+        if key.project == keys[0].project
         and key not in keys
         and services & list_services(snapshot, key)
-    }
+    )
+    peers.update(node_id for key in services for node_id in list_peer_nodes(snapshot, key))
+    zones = Counter(snapshot.nodes[n].zone for n in peers.elements() if n in snapshot.nodes)
 
-    def rank(node: NodeRecord) -> tuple[bool, bool, int, str]:
+    def rank(node: NodeRecord) -> tuple[int, int, bool, int, str]:
         assignment = snapshot.assignments.get(node.node_id)
         has_stale_copy = any(stale_copy_on(snapshot, pin, node.node_id) for pin in pins)
         task_count = len(assignment.tasks) if assignment else 0
-        return node.node_id in replica_nodes, has_stale_copy, task_count, node.name
+        return peers[node.node_id], zones[node.zone], has_stale_copy, task_count, node.name
 
-    return min(candidates, key=rank)
+    return sorted(candidates, key=rank)
 
 
 def _find_related(

@@ -159,7 +159,8 @@ class VolumeBackupHandlers(VolumeHandlers):
         is_tenant = find_tenant(snapshot, user) is not None
         restore_plan.describe_destination(snapshot, volume, may_be_undeclared=not is_tenant)
         nodes = self._operations.repositories.observe_nodes()
-        node = restore_plan.choose_restore_node(snapshot, nodes, volume, request.node)
+        rules = self._environment.placement_rules
+        node = restore_plan.choose_restore_node(snapshot, nodes, volume, request.node, rules)
         restore_plan.refuse_if_in_use(snapshot, nodes, volume.key)
         selection = from_proto(request.selection, BackupSelection, name="selection")
         target = self._find_target(source, selection.target)

@@ -47,6 +47,9 @@ from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.trial_placement import (
+    TrialPlacement,
+)
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -75,7 +78,10 @@ class MoveHandlers(VolumeHandlers):
 
         def draft(view: ReplicationView, call: WriteContext) -> Draft:
             snapshot, node_id = view.snapshot, find_node(view.snapshot, request.node).node_id
-            check_move(snapshot, view.observed.nodes, key, node_id, call.user, may_stop_member=True)
+            nodes, trials = view.observed.nodes, view.trials
+            check_move(
+                snapshot, nodes, key, node_id, call.user, may_stop_member=True, trials=trials
+            )
             pin = find_transfer_source(view, key, request.source_node, node_id)
             pinned = replace(snapshot, volume_pins={**snapshot.volume_pins, key: pin})
             intent = VolumeOperation(kind=Kind.TRANSFER, node_id=node_id)
@@ -166,7 +172,8 @@ class ReplicationHandlers(VolumeHandlers):
         state, clock = self._states.current(), self._environment.clock
         leader = self._calls.last_leader if state.leader_state else None
         observed = state.leader_state.observed if state.leader_state else ObservedState()
-        view = ReplicationView(state.snapshot, observed, clock.unix_s())
+        trials = leader.term.trials if leader else TrialPlacement(self._environment.placement_rules)
+        view = ReplicationView(state.snapshot, observed, clock.unix_s(), trials)
         volumes = []
         for group in list_groups(state.snapshot):
             holders = leader.term.health_of(group).holders if leader else {}

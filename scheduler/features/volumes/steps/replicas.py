@@ -26,12 +26,16 @@ from dray.scheduler.features.volumes.core.promotion import Takeover
 from dray.scheduler.features.volumes.core.snapshots import find_replica
 from dray.scheduler.features.volumes.lease_sync import LeaseSync
 from dray.scheduler.features.volumes.rounds import run_round
+from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.features.volumes.steps.transfers import list_stored_volumes
 from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.nodes.core.image_sources import can_copy_by_name
 from dray.scheduler.planning.replication.drains import explain_immovable
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_images
 from dray.scheduler.planning.replication.nodes import ReplicationView
+from dray.scheduler.planning.replication.trial_placement import (
+    list_sidecars,
+)
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.snapshot import VolumeKey
 
@@ -45,9 +49,16 @@ _TAKEOVERS_MAX: Final = 32  # at once; it bounds the leader's relays
 
 
 async def pull_images(attempt: Attempt) -> None:
-    """Make the node a holder, unless it lacks an image that the new task could not copy either."""
+    """Make the node a holder, unless a port is busy, or it can neither pull nor copy an image."""
     term, node_id, view = attempt.term, attempt.node_id, attempt.term.view()
     group = attempt.find_group(view)
+    services = (*group.running_services, *list_sidecars(view.snapshot, group.running_services))
+    if obstacle := await find_start_obstacle(term, services, node_id):
+        term.health_of(group).image_checks.pop(node_id, None)  # a new check may replace the holder
+        raise FailedPrecondition(
+            f"{group.display_name} cannot move: {view.name_of(node_id)} {obstacle}",
+            hint="nothing was stopped; correct that, or choose another node",
+        )
     records = filter(None, map(view.snapshot.services.get, group.running_services))
     needed = {
         record.spec.pinned_image.reference
@@ -220,6 +231,9 @@ class Failover:
                 raise FailedPrecondition(f"{view.name_of(now.node_id)} is back with its data")
             is_automatic = attempt.operation.kind == Kind.FAILOVER
             if is_automatic and (reason := promotion.explain_excess_loss(view, now, takeover)):
+                raise FailedPrecondition(reason)
+            # Another group of the lost node may have taken the capacity meanwhile.
+            if reason := view.explain_misfit(now, takeover.node_id, with_sidecars=False):
                 raise FailedPrecondition(reason)
             return promotion.describe_failover(view, now, takeover, attempt.operation.by)
 

@@ -17,8 +17,10 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.attempt import Attempt, list_running_pins
 from dray.scheduler.features.volumes.core.facts import key_of
 from dray.scheduler.features.volumes.core.moves import check_move
+from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.features.volumes.term import PinChange, Term
 from dray.scheduler.planning.reconcile.data.copies import pin_after_copy_removed, pin_volume_to_node
+from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.views import (
@@ -55,6 +57,15 @@ async def check_target(attempt: Attempt) -> None:
         raise FailedPrecondition(
             f"{term.view().name_of(attempt.node_id)} has a volume of this name already",
             hint="see `dray volume ls`",
+        )
+    view = term.view()
+    running = {
+        task.slot.service_key for _, task in list_tasks(view.snapshot, key_of(attempt.pins[0]))
+    }
+    if obstacle := await find_start_obstacle(term, sorted(running), attempt.node_id):
+        raise FailedPrecondition(
+            f"{view.name_of(attempt.node_id)} {obstacle}",
+            hint="nothing was stopped; correct that, or choose another node",
         )
     # An earlier release would empty a volume before it has received the archive.
     target = _locate(attempt, attempt.node_id)

@@ -1,0 +1,195 @@
+"""Data goes only to nodes where placement would start its services, and sidecars follow."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from dray.errors import FailedPrecondition
+from dray.model import (
+    Affinity,
+    AffinityTarget,
+    AttemptState,
+    Health,
+    NetworkMode,
+    PublishedPort,
+    PublishMode,
+    PullPolicy,
+)
+from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
+from dray.scheduler.features.volumes.core.holders import choose_holders
+from dray.scheduler.features.volumes.core.intents import choose_destination
+from dray.scheduler.features.volumes.core.moves import check_move
+from dray.scheduler.features.volumes.core.restore_plan import choose_restore_node
+from dray.scheduler.features.volumes.start_checks import find_start_obstacle
+from dray.scheduler.planning.placement.node import NodeClass, PlacementRules
+from dray.scheduler.planning.replication.trial_placement import TrialPlacement
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.volume_records import (
+    ReplicaPromotion,
+    VolumeOperation,
+    VolumeReplication,
+)
+from tests.builders import a_key, a_slot, a_task, node_id, reserving
+from tests.unit.scheduler.features.risks import test_prediction
+from tests.unit.scheduler.features.volumes.test_core import cluster, service
+from tests.unit.scheduler.features.volumes.test_protection import (
+    DATA,
+    LEASE,
+    describe,
+    group_of,
+    lose,
+    with_state,
+)
+from tests.unit.scheduler.planning.round.test_sets import Cluster, as_services
+
+N1, N2, N3 = map(node_id, (1, 2, 3))
+PORT = {"ports": (PublishedPort(5432, 5432, mode=PublishMode.HOST),)}
+LARGE = {"reservations": reserving(3)}
+
+
+def avoiding(spec, name, topology=""):
+    """Add a required anti-affinity."""
+    rule = Affinity(AffinityTarget.SERVICE, name, required=True, anti=True, topology=topology)
+    return replace(spec, dray=replace(spec.dray, affinities=(rule,)))
+
+
+def with_web_on_holder(*services, zones="aaa"):
+    """Return a cluster in which n2 has the replica of shop/data, and a task of web."""
+    view = cluster(*services, zones=zones, tasks={2: [a_task(1)]})
+    return with_state(view, holders=(N2,), leases=(LEASE,))
+
+
+def next_holders(view, *synced, obstructed=()):
+    """Return the holders that shop/data gets next."""
+    return choose_holders(
+        view, group_of(view), synced=synced, failing=(), load_by_node={}, obstructed=obstructed
+    )
+
+
+@pytest.mark.parametrize(
+    ("db", "web", "cause"),
+    [
+        (service(**PORT), service("web", (), **PORT), "host port"),
+        (service(**LARGE), service("web", (), **LARGE), "CPU"),
+        (avoiding(service(), "web"), service("web", ()), "affinity"),
+        (service(), avoiding(service("web", ()), "db"), "affinity"),
+    ],
+)
+def test_a_node_that_placement_refuses_gets_no_current_copy(db, web, cause):
+    """It keeps its replica until a better node has one."""
+    view = with_web_on_holder(db, web)
+    snapshot, nodes = view.snapshot, view.observed.nodes
+    volume = find_policy_volume(snapshot, "shop", "data")
+    assert cause in describe(view).failover_obstacle
+    for attempt in (
+        lambda: choose_destination(view, group_of(view), None),
+        lambda: check_move(snapshot, nodes, DATA, N2, trials=view.trials),
+        lambda: choose_restore_node(snapshot, nodes, volume, "n2"),
+    ):
+        with pytest.raises(FailedPrecondition, match=cause):
+            attempt()
+    assert next_holders(view, N2) == (N2, N3)
+    assert next_holders(with_state(view, holders=(N2, N3)), N2) == (N2, N3)
+    assert next_holders(with_state(view, holders=(N2, N3)), N2, N3) == (N3,)
+    assert next_holders(lose(with_state(view, holders=()), N3)) == (N2,)
+    emptied = replace(view, snapshot=replace(snapshot, assignments={}))
+    assert choose_destination(emptied, group_of(view), None) == N2
+
+
+def test_a_zone_rule_counts_the_tasks_of_other_nodes():
+    """Only n4 is outside the zone of web."""
+    view = with_web_on_holder(avoiding(service(), "web", "zone"), service("web", ()), zones="abbc")
+    assert next_holders(view, N2) == (N2, node_id(4))
+
+
+def test_overcommitted_capacity_counts_as_free():
+    """The trial has the operator's rules."""
+    view = with_web_on_holder(service(**LARGE), service("web", (), **LARGE))
+    trials = TrialPlacement(PlacementRules(classes=(NodeClass(cpu_overcommit_percent=200),)))
+    assert not replace(view, trials=trials).explain_unsuitable(group_of(view), N2)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"operation": VolumeOperation("1", "move", "stop", is_holding=True, node_id=N2)},
+        {"node_id": N2, "generation": 2},
+    ],
+)
+def test_two_groups_are_not_promised_the_same_capacity(changes):
+    """The first has no task on the node yet."""
+    view = cluster(service(**LARGE), service("queue", ("wal",), **LARGE))
+    assert not view.explain_unsuitable(group_of(view), N2)
+    pins, key = dict(view.snapshot.volume_pins), VolumeKey("shop", "shop_wal")
+    pins[key] = replace(pins[key], **changes)
+    view = replace(view, snapshot=replace(view.snapshot, volume_pins=pins))
+    assert "CPU" in view.explain_unsuitable(group_of(view), N2)
+
+
+def test_a_sidecar_that_does_not_fit_prevents_a_move_but_no_failover():
+    """It mounts no volume."""
+    spec = service("exporter", (), **LARGE)
+    task = replace(spec.task, network_mode=NetworkMode.SERVICE, network_mode_target="db")
+    view = with_web_on_holder(service(), replace(spec, task=task), service("web", (), **LARGE))
+    assert "shop/exporter" in view.explain_unsuitable(group_of(view), N2)
+    assert not view.explain_unsuitable(group_of(view), N3)
+    assert describe(view).is_failover_armed
+
+
+async def test_a_holder_without_an_image_that_is_never_pulled_is_replaced():
+    """Only the node knows its images."""
+    spec = service()
+    image = replace(spec.task.container.image, pull_policy=PullPolicy.NEVER)
+    task = replace(spec.task, container=replace(spec.task.container, image=image))
+    view = with_web_on_holder(replace(spec, task=task))
+
+    async def find_image_id(node, _):
+        return "" if node == N2 else "sha256:1"
+
+    images, environment = SimpleNamespace(find_image_id=find_image_id), SimpleNamespace(relays=None)
+    term = SimpleNamespace(view=lambda: view, images=images, environment=environment)
+    assert "web:1" in await find_start_obstacle(term, [a_key("db")], N2)
+    assert not await find_start_obstacle(term, [a_key("db")], N3)
+    assert next_holders(view, N2, obstructed=[N2]) == (N2, N3)
+
+
+@pytest.mark.parametrize("key", ["network_mode", "pid", "ipc"])
+def test_a_sidecar_follows_a_service_whose_volume_has_moved(key):
+    """Its old node is still active."""
+    running = Cluster(as_services(1) | {"m2": {"image": "exporter:1", key: "service:m1"}})
+    ((name, pin),) = running.snapshot.volume_pins.items()
+    target = N2 if pin.node_id == N1 else N1
+    running.snapshot = replace(running.snapshot, volume_pins={name: replace(pin, node_id=target)})
+    running.run(20)
+    assert (running.locate(), len(running.tasks())) == ({1: target, 2: target}, 2)
+
+
+def test_a_restored_member_avoids_the_nodes_of_its_peers():
+    """Even if the only other node has more tasks."""
+    running = Cluster(as_services(), nodes=4, paused=(4,))
+    running.lost.add(running.locate()[1])
+    busy = cluster(tasks={4: [a_task(900), a_task(901, a_slot(2))]}).snapshot.assignments
+    snapshot = replace(running.snapshot, assignments={**running.snapshot.assignments, **busy})
+    volume = find_policy_volume(snapshot, "shop", "d1")
+    assert choose_restore_node(snapshot, running.observe().nodes, volume, "").name == "n4"
+
+
+@pytest.mark.parametrize(
+    ("drain_revision", "report", "verdict"),
+    [
+        (1, {}, "safe"),
+        (1, {"state": AttemptState.FAILED}, "wait"),
+        (1, {"health": Health.STARTING}, "wait"),
+        (1, {"started_unix_s": 1e6 - 1}, "wait"),
+        (0, {"state": AttemptState.FAILED}, "safe"),
+    ],
+)
+def test_a_drain_waits_until_the_service_that_it_moved_serves(drain_revision, report, verdict):
+    """A service that moved for another reason does not delay it."""
+    promotions = (ReplicaPromotion(drain_revision=drain_revision),)
+    state = VolumeReplication(is_pooled=True, holders=(N3,), promotions=promotions)
+    moved = test_prediction.Cluster().run("db", 2, data=True, replication=state)
+    moved.attempts = {key: replace(item, **report) for key, item in moved.attempts.items()}
+    moved.drained.append(1)
+    assert moved.judge(1) == verdict
