@@ -36,7 +36,7 @@ from dray.scheduler.planning.reconcile.actions import (
     VolumeRemoval,
 )
 from dray.scheduler.planning.reconcile.data.copies import current_copy, is_copy_gone
-from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -91,7 +91,7 @@ def _plan_project_removal(
         if project.remove_volumes
         else frozenset()
     )
-    left = dict(_remaining_volumes(context, doomed))
+    left = dict(_remaining_volumes(context, name, doomed))
     for node_id, names in sorted(left.items()):
         removals.volume_removals.append(
             VolumeRemoval(node_id, name, tuple(sorted(names)[:VOLUME_NAMES_PER_MESSAGE_MAX]))
@@ -119,6 +119,8 @@ def _plan_project_removal(
     else:
         changes: list[VerdictChange] = []
         for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
+            if _is_made_by_other(context.node_observation(pin.node_id), name, pin.volume):
+                continue  # the data stays, so the next `up` must find it
             is_doomed = _is_volume_to_be_removed(pin, doomed, templates)
             if is_doomed or not _is_undeclared_data(context, project, pin):
                 changes += _pin_changes_after_removal(context, pin, is_doomed=is_doomed)
@@ -198,13 +200,19 @@ def _volumes_to_remove(
 
 
 def _remaining_volumes(
-    context: PlanningContext, doomed: frozenset[str]
+    context: PlanningContext, project: str, doomed: frozenset[str]
 ) -> Iterator[tuple[NodeId, frozenset[str]]]:
     """Yield the nodes that still have some of the volumes, with those."""
     if doomed:
         for node_id, node in context.observed.nodes.items():
-            if context.is_registered(node_id) and (names := node.volumes & doomed):
-                yield node_id, names
+            names = {n for n in node.volumes & doomed if not _is_made_by_other(node, project, n)}
+            if context.is_registered(node_id) and names:
+                yield node_id, frozenset(names)
+
+
+def _is_made_by_other(node: NodeObservation | None, project: str, volume: str) -> bool:
+    """Return whether a volume has another project's label; its node would never remove it."""
+    return node is not None and node.volume_keys.get(volume, (project,))[0] != project
 
 
 def _is_volume_state_unknown(context: PlanningContext, pin: VolumePin) -> bool:

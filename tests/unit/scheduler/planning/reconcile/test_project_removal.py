@@ -76,6 +76,17 @@ def test_nodes_remove_its_own_volumes_alone() -> None:
     assert [note.subject for note in plan.notes] == ["shop"]
 
 
+def test_a_volume_that_another_project_created_stays_with_its_pin() -> None:
+    """Its node would never remove it, so the project does not wait."""
+    node = having({"shop_data"}).nodes[node_id(1)]
+    node = replace(node, volume_keys={"shop_data": ("earlier", "data")})
+    plan = plan_of(removing(), ObservedState({node_id(1): node}))
+    assert (plan.volume_removals, plan.verdicts) == (
+        (),
+        (DeleteProject("shop", "project removed"),),
+    )
+
+
 def test_when_they_are_gone_their_pins_go_and_then_the_project() -> None:
     """One after the other: what was cut short is taken up again."""
     gone = having({"ext", "both"}, {"ext"})
