@@ -8,6 +8,7 @@ from typing import Final
 
 from dray.images import is_sent
 from dray.model import GLOBAL_KINDS, ServiceKey, SlotKey, VolumeLoss
+from dray.restic.location import parse_location
 from dray.scheduler.features.risks.core import fixes
 from dray.scheduler.features.risks.core.losses import Baseline, Loss
 from dray.scheduler.features.volumes.core.promotion import format_seconds
@@ -164,11 +165,22 @@ def _describe_copies(base: Baseline, loss: Loss, pins: Sequence[VolumePin]) -> s
         elif status is not None and (at_s := status.backups.succeeded_unix_s):
             age = _format_age(base.context.now_unix_s - at_s)
             left = f"no replica, and its last backup is {age} old"
+            if _is_repository_lost(base, loss, pin, status.url):
+                left = "no replica and no backup that survives: the backup target is lost too"
         else:
             left = "no replica and no backup"
         name = volume_display_name(base.snapshot, pin).removeprefix(f"{pin.project}/")
         texts.append(f"{'path' if name[0] == '/' else 'volume'} {name} has {left}")
     return join_truncated(texts, NAMES_SHOWN_MAX)
+
+
+def _is_repository_lost(base: Baseline, loss: Loss, pin: VolumePin, url: str) -> bool:
+    """Return whether a volume's backups are on a lost node, and not on a network file system."""
+    location = parse_location(url)
+    node_id = base.snapshot.node_names.get(location.node) if location.node else pin.node_id
+    if not location.path or node_id is None or node_id not in loss.nodes:
+        return False
+    return not base.context.network_file_systems.export_at_node_path(node_id, location.path)
 
 
 def _format_age(age_s: float) -> str:

@@ -13,11 +13,12 @@ from dray.scheduler.features.volumes.core.backups.status import (
     describe_protected_volumes,
     find_status,
 )
-from dray.scheduler.features.volumes.core.backups.volumes import list_policy_volumes
+from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, list_policy_volumes
 from dray.scheduler.features.volumes.core.operations import Kind, describe
 from dray.scheduler.planning.jobs.schedule import Schedule
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.planning.reconcile.data.database_servers import list_server_conflicts
+from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.state.core.ingress.status import format_time
 from dray.scheduler.state.core.symptoms import Symptom
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -45,14 +46,8 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
                 problem = Problem("backup", subject, message=f"{text}: {cause}", next_step=step)
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
     delays = {
-        volume.display_name: _describe_delay(
-            volume.policy.schedule,
-            volume.policy.timezone,
-            max(status.since_unix_s, status.backups.succeeded_unix_s),
-            now_unix_s,
-        )
+        volume.display_name: _explain_missing_backup(snapshot, volume, now_unix_s)
         for volume in list_policy_volumes(snapshot)
-        if (status := find_status(snapshot, volume)) is not None
     }
     for view in describe_protected_volumes(snapshot, "", {}):
         name = f"{view.project}/{view.volume}"
@@ -75,6 +70,18 @@ def list_backup_symptoms(snapshot: Snapshot, now_unix_s: float) -> Iterator[Symp
                 step = f"dray volume {command} {name}"
                 problem = Problem("backup", name, view.project, "", "", f"{text}: {cause}", step)
                 yield Symptom(topic, BACKUP_GRACE_S, problem)
+
+
+def _explain_missing_backup(snapshot: Snapshot, volume: PolicyVolume, now_unix_s: float) -> str:
+    """Return why a schedule produces nothing although no backup has failed; empty: it works."""
+    policy = volume.policy
+    if (status := find_status(snapshot, volume)) is not None:
+        last_unix_s = max(status.since_unix_s, status.backups.succeeded_unix_s)
+        return _describe_delay(policy.schedule, policy.timezone, last_unix_s, now_unix_s)
+    is_scheduled = policy.schedule not in ("", ONLY_BY_HAND)
+    if is_scheduled and volume.pin is None and list_tasks(snapshot, volume.key):
+        return "a task mounts it, but no node has reported it as this project's volume"
+    return ""
 
 
 def _describe_delay(schedule: str, timezone: str, last_unix_s: float, now_unix_s: float) -> str:
