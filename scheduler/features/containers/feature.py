@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any, Final
 
 from dray.access.identity import parse_user_name
@@ -25,12 +26,15 @@ from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.features.containers.log_merge import LogMerger
 from dray.scheduler.features.volumes.core.moves import volume_in_use_error
 from dray.scheduler.features.volumes.core.operations import check_editable
+from dray.scheduler.features.volumes.handlers.calls import OperationCalls
 from dray.scheduler.features.volumes.steps.transfers import CONTENT_PATH
+from dray.scheduler.features.volumes.uploads import restore_from_client
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.data.users import list_tasks
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.interfaces import Relay
 from dray.scheduler.state.core.lookup import find_node, find_service
+from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.utils.timeouts import cancel_and_wait
 from dray.views import (
@@ -233,9 +237,28 @@ class ContainerHandlers(RelayHandlers):
     @Rpc("CopyToTask", Right.DEPLOY, Routing.LEADER)
     async def copy_to_task(self, opened: Any, requests: AsyncIterator[Any]) -> Any:
         """Unpack a tar archive in a container."""
-        copied_bytes = await self._relay_archive(requests, *self._resolve_copy_destination(opened))
+        node_id, relay_request = self._resolve_copy_destination(opened)
+        send = partial(self._relay_archive, requests, node_id, relay_request)
+        if pin := self._find_replaced_pin(node_id, relay_request):
+            runner, user = (
+                self._app.get(OperationCalls).leader.runner,
+                parse_user_name(opened.header.caller),
+            )
+            copied_bytes = await restore_from_client(runner, pin, user, send)
+        else:
+            copied_bytes = await send()
         header = to_proto(self._build_header(), types_pb2.ResponseHeader)
         return cluster_pb2.CopyToTaskResponse(header=header, copied_bytes=copied_bytes)
+
+    def _find_replaced_pin(self, node_id: NodeId, request: OpenRelay) -> VolumePin | None:
+        """Return the pin of the volume whose current copy a request replaces, or None."""
+        volume = request.copy_to.volume if request.copy_to else None
+        if volume is None or not volume.is_emptied:
+            return None
+        pin = self._states.current().snapshot.volume_pins.get(
+            VolumeKey(volume.project, volume.name)
+        )
+        return pin if pin and pin.node_id == node_id and not pin.is_removed else None
 
     def _check_access(self, request: Any, target: ExecStart | CopyOptions | PortTarget) -> None:
         _check_tenant_access(self._states.current(), self._find_tenant(request), target)

@@ -31,12 +31,14 @@ class Report:
         saved: The backups that it has made.
         verified: The backup that it has verified, and one sentence on what was proven.
         outcome: Its last record; None: it has not ended.
+        upload: Sends a client's file to the node; None: no client is connected.
     """
 
     progress: TransferProgress | None = None
     saved: list[SavedBackup] = field(default_factory=list)
     verified: tuple[Backup, str] | None = None
     outcome: VolumeOperation | None = None
+    upload: Callable[[], Awaitable[None]] | None = None
 
 
 def list_running_pins(

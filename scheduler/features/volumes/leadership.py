@@ -16,6 +16,7 @@ from dray.scheduler.features.volumes.runner import Runner
 from dray.scheduler.features.volumes.steps import backups, pool, replicas, transfers
 from dray.scheduler.features.volumes.steps.replicas import Failover
 from dray.scheduler.features.volumes.term import Term
+from dray.scheduler.features.volumes.uploads import receive_file
 
 
 class VolumeLeader:
@@ -63,6 +64,7 @@ def build_steps(failover: replicas.Failover, jobs: BackupOperations) -> dict[str
         Step.BACK_UP: partial(backups.back_up, jobs),
         Step.VERIFY: partial(backups.verify, jobs),
         Step.SAVE_OLD: partial(backups.save_replaced_data, jobs),
+        Step.RECEIVE: receive_file,
         Step.RESTORE: partial(backups.restore, jobs),
     }
 

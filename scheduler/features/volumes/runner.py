@@ -53,7 +53,9 @@ class Runner:
 
     # ---- callers
 
-    async def start(self, keys: Collection[VolumeKey], operation: VolumeOperation) -> str:
+    async def start(
+        self, keys: Collection[VolumeKey], operation: VolumeOperation, report: Report | None = None
+    ) -> str:
         """Store an operation on volumes that have pins, and return its new id.
 
         Raises:
@@ -62,6 +64,8 @@ class Runner:
         """
         operation_id = self.term.environment.random_bytes(12).hex()
         record = replace(operation, operation_id=operation_id)
+        if report is not None:
+            self._add_report(operation_id, report)
 
         def build(view: ReplicationView) -> PinChange:
             if not all(key in view.snapshot.volume_pins for key in keys):
@@ -77,11 +81,14 @@ class Runner:
     def report_of(self, operation_id: str) -> Report:
         """Return what an operation has reported in this term."""
         if operation_id not in self._reports:
-            ended = (key for key in self._reports if key not in self._tasks)
-            if len(self._reports) >= _REPORTS_MAX and (oldest := next(ended, None)):
-                del self._reports[oldest]
-            self._reports[operation_id] = Report()
+            self._add_report(operation_id, Report())
         return self._reports[operation_id]
+
+    def _add_report(self, operation_id: str, report: Report) -> None:
+        ended = (key for key in self._reports if key not in self._tasks)
+        if len(self._reports) >= _REPORTS_MAX and (oldest := next(ended, None)):
+            del self._reports[oldest]
+        self._reports[operation_id] = report
 
     def find_progress(self, pin: VolumePin | None) -> TransferProgress | None:
         """Return the progress of the operation that runs on a volume; None: none does."""

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import json
 from types import SimpleNamespace
 
 from dray.api.v1 import backup_pb2, types_pb2
 from dray.api.v1 import cluster_pb2 as rpc
+from dray.cluster.backup_jobs import StoredSnapshot
+from dray.cluster.node_messages import OpenRelay
 from dray.names import ID_BYTES
 from dray.scheduler.commands.commit import Committer, WriteIntent
 from dray.scheduler.commands.core.draft import WriteContext
@@ -14,6 +17,9 @@ from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandler
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
 from dray.scheduler.features.volumes.handlers.moves import MoveHandlers, ReplicationHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
+from dray.scheduler.features.volumes.uploads import restore_from_client
+from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.views import CopyOptions, TaskTarget, VolumeTarget
 from tests.builders import PROJECT, CountingIds
 
 
@@ -107,6 +113,25 @@ class SimApi:
             selection=backup_pb2.BackupSelection(),
         )
         return await self._collect(self._backups.restore, request)
+
+    async def upload(self):
+        """Save the present data as the CLI does, and restore the first backup as a file."""
+        runner, name = self._calls.leader.runner, f"{PROJECT}_data"
+        pin = self._mirror.snapshot.volume_pins[VolumeKey(PROJECT, name)]
+        options = CopyOptions(TaskTarget(), "/.", volume=VolumeTarget("", name, PROJECT))
+        relays = runner.term.environment.relays
+
+        async def send():
+            node = self._world.nodes[pin.node_id]
+            node.flush()
+            saved = StoredSnapshot(f"file-{len(self._world.backups)}", 0.0, "", ())
+            self._world.backups[saved] = node.pool.volumes[name].writes
+            async with relays.open(pin.node_id, OpenRelay(copy_to=options)) as relay:
+                await relay.send(json.dumps(next(iter(self._world.backups.values()))).encode())
+                await relay.end_input()
+                return len([message async for message in relay.output()])
+
+        return await restore_from_client(runner, pin, "", send)
 
     async def back_up(self, _write):
         """Back up the volume."""

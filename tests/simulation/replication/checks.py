@@ -170,12 +170,13 @@ class Checker:
         world, has_ended = self._world, not operation.step
         if operation.step == Step.COMPARE:
             self._compared.clear()
-        if operation.kind == Kind.RESTORE and has_ended and operation.error:
-            self._may_be_restored = before.step == Step.RESTORE
-        elif operation.kind == Kind.RESTORE and has_ended:
-            wanted = [
-                v for k, v in world.backups.items() if k.snapshot_id == operation.backup.backup_id
-            ]
+        is_restore = operation.kind in (Kind.RESTORE, Kind.UPLOAD)
+        if is_restore and has_ended and operation.error:
+            self._may_be_restored = before.step in (Step.RESTORE, Step.RECEIVE)
+        elif is_restore and has_ended:
+            uploaded_id = next(iter(world.backups)).snapshot_id
+            backup_id = operation.backup.backup_id if operation.backup else uploaded_id
+            wanted = [v for k, v in world.backups.items() if k.snapshot_id == backup_id]
             if not self._adopt_copy(self.home, wanted):
                 self.fail("wrong data: the restored volume does not have the backup")
         elif operation.kind == Kind.REVERT and has_ended:
@@ -192,7 +193,7 @@ class Checker:
                 self.fail("unverified: a copy becomes the current one without a comparison")
             if new.pool.volumes[pins[0].volume].writes != self._acknowledged:
                 self.fail(f"wrong data: the copy on {new.name} lacks acknowledged writes")
-        if kind in (Kind.TRANSFER, Kind.RESTORE):
+        if kind in (Kind.TRANSFER, Kind.RESTORE, Kind.UPLOAD):
             if self.home.started_s is not None:
                 self.fail(f"two writers: {self.home.name} still writes after a {kind}")
         elif kind != Kind.REVERT:

@@ -206,6 +206,7 @@ SCENARIOS = {
         copies=1,
         needs_stop=True,
     ),
+    "upload": Scenario(Kind.UPLOAD, lambda api, *_: api.upload(), needs_stop=True),
     "fork": Scenario(Kind.FORK, _fork),
     "backup": Scenario(Kind.BACKUP, lambda api, write, _: api.back_up(write), has_two_volumes=True),
     "verify": Scenario(Kind.VERIFY, lambda api, write, _: api.verify(write)),
@@ -277,7 +278,7 @@ class Play:
             await asyncio.sleep(2.0)
             world.elect()
             await asyncio.sleep(4.0)
-            if self.scenario.kind not in (Kind.BACKUP, Kind.VERIFY):  # these have no request id
+            if self.scenario.kind not in (Kind.BACKUP, Kind.VERIFY, Kind.UPLOAD):  # no request id
                 self.repeat_call()
         elif fault == "cancel":
             await asyncio.sleep(0.02)  # until the mirror has the operation

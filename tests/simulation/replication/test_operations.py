@@ -63,6 +63,8 @@ def test_an_interrupted_operation_ends_well(name, step, fault):
         )
         if scenario.kind is Kind.FAILOVER:  # a new leader starts a new one
             assert played.world.checker.home is not played.source or fault == "target lost"
+        elif scenario.kind is Kind.UPLOAD:  # only its client has the data
+            assert not played.operation.is_holding
         elif must_succeed:
             assert (played.operation.error is None) == (scenario.undo is None), played.operation
 

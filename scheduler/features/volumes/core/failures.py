@@ -27,6 +27,7 @@ from dray.scheduler.store.core.volume_records import VolumeOperation
 _REMAINS_BY_STEP: Final[dict[str, str]] = {
     Step.ROLL_BACK: "its services are reverted, but its data may or may not be",
     Step.RESTORE: "the volume has all of its old data or all of the backup",
+    Step.RECEIVE: "the volume has all of its old data or all of the file",
     Step.CLONE: "the volume has its old data, or the fork with the old data kept beside it",
 }
 

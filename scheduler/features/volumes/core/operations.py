@@ -32,6 +32,7 @@ class Kind(enum.StrEnum):
     RECOVER = "recovery"  # a failover that a user has asked for
     REVERT = "revert"
     RESTORE = "restore"
+    UPLOAD = "file restore"
     FORK = "fork"
     BACKUP = "backup"
     VERIFY = "verification"
@@ -54,6 +55,7 @@ class Step(enum.StrEnum):
     ROLL_BACK = "replacing its data"
     SAVE_OLD = "saving the present data"
     RESTORE = "restoring"
+    RECEIVE = "receiving the file"
     SNAPSHOT = "taking a snapshot"
     CLONE = "cloning the snapshot"
     BACK_UP = "backing up"
@@ -72,6 +74,7 @@ STEPS: Final[Mapping[str, tuple[Step, ...]]] = {
     Kind.RECOVER: (Step.TAKE_OVER,),
     Kind.REVERT: (Step.STOP, Step.ROLL_BACK),
     Kind.RESTORE: (Step.STOP, Step.SAVE_OLD, Step.RESTORE),
+    Kind.UPLOAD: (Step.STOP, Step.RECEIVE),
     Kind.FORK: (Step.STOP, Step.SNAPSHOT, Step.CLONE, Step.REMOVE_SNAPSHOT),
     Kind.BACKUP: (Step.BACK_UP,),
     Kind.VERIFY: (Step.VERIFY,),

@@ -78,6 +78,7 @@ def begin(snapshot, kind, keys=(DATA,), **fields):
         (Kind.RECOVER, "take_over"),
         (Kind.REVERT, "STOP ROLL_BACK"),
         (Kind.RESTORE, "STOP SAVE_OLD RESTORE"),
+        (Kind.UPLOAD, "STOP RECEIVE"),
         (Kind.FORK, "STOP SNAPSHOT CLONE remove_snapshot"),
         (Kind.BACKUP, "back_up"),
         (Kind.VERIFY, "verify"),
