@@ -19,6 +19,7 @@ from dray.docker_api.core.answers.swarm_events import (
 )
 from dray.docker_api.core.entries import Filters, parse_filters
 from dray.docker_api.core.routes import Route
+from dray.docker_api.discovery import DiscoveryHandlers
 from dray.docker_api.gate import GuardedEngine
 from dray.docker_api.wire import HandlerResult, StreamReply
 from dray.errors import DrayError, InvalidRequest
@@ -67,19 +68,28 @@ class EventsHandler:
         self._engine = engine
         self._clock = clock
 
-    async def stream(self, target: Route) -> HandlerResult:
-        """Stream events; return None to let the engine serve a request for local events only."""
+    async def stream(
+        self, target: Route, discovery: DiscoveryHandlers | None = None
+    ) -> HandlerResult:
+        """Stream events; return None to let the engine serve a request for local events only.
+
+        With `discovery`, a stream without an end also has the containers of other nodes.
+        """
         filters = parse_filters(target.get_query_value("filters"))
-        if not wants_swarm_events(filters):
+        if discovery is not None and target.get_query_unix_s("until"):
+            discovery = None
+        if discovery is None and not wants_swarm_events(filters):
             return None
         period = _TimeRange(target.get_query_unix_s("since"), target.get_query_unix_s("until"))
         if period.since_s and period.until_s and period.since_s > period.until_s:
             raise InvalidRequest("'since' is later than 'until'")
         kind = "jsonl" if target.api_version >= (1, 52) else "json"
-        return StreamReply(self._merge_events(target.uri, filters, period), f"application/{kind}")
+        return StreamReply(
+            self._merge_events(target.uri, filters, period, discovery), f"application/{kind}"
+        )
 
     async def _merge_events(
-        self, uri: str, filters: Filters, period: _TimeRange
+        self, uri: str, filters: Filters, period: _TimeRange, discovery: DiscoveryHandlers | None
     ) -> AsyncGenerator[bytes, None]:
         """Yield events from both sources as they arrive.
 
@@ -91,11 +101,13 @@ class EventsHandler:
         if wants_engine_events(filters):
             with contextlib.suppress(DrayError):  # without an engine the cluster's events go on
                 await self._engine.request("GET", "/_ping")
-                sources.append(self._pump_engine_events(uri, queue))
-        if sources and period.until_s is None:
-            sources.append(self._pump_cluster_events_forever(filters, period, queue))
-        else:
+                sources.append(_pump_lines(self._engine.stream_lines(uri), queue))
+        if discovery is not None:
+            sources.append(_pump_lines(discovery.stream_events(filters), queue))
+        if not sources or period.until_s is not None:
             sources.append(self._pump_cluster_events(filters, period, queue, _EventCursor()))
+        elif wants_swarm_events(filters):
+            sources.append(self._pump_cluster_events_forever(filters, period, queue))
         running = [asyncio.create_task(_run_event_source(source, queue)) for source in sources]
         try:
             for _ in range(len(running) if period.until_s else 1):
@@ -103,11 +115,6 @@ class EventsHandler:
                     yield data
         finally:
             await cancel_and_wait(*running)
-
-    async def _pump_engine_events(self, uri: str, queue: _EventQueue) -> None:
-        async with contextlib.aclosing(self._engine.stream_lines(uri)) as lines:
-            async for line in lines:
-                await queue.put(line)
 
     async def _pump_cluster_events_forever(
         self, filters: Filters, period: _TimeRange, queue: _EventQueue
@@ -146,6 +153,12 @@ class EventsHandler:
                         cursor.is_backlog_read |= reply.is_complete
                         if cursor.is_backlog_read and remaining_s == 0:
                             return
+
+
+async def _pump_lines(lines: AsyncGenerator[bytes, None], queue: _EventQueue) -> None:
+    async with contextlib.aclosing(lines):
+        async for line in lines:
+            await queue.put(line)
 
 
 async def _run_event_source(source: Coroutine[Any, Any, None], queue: _EventQueue) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import re
@@ -16,18 +17,23 @@ from typing import Any, Final
 
 from dray.clock import Clock
 from dray.docker_api.cluster import CachedCluster, Connector
+from dray.docker_api.core.discovery.callers import (
+    CallingTask,
+    ContainerScope,
+    has_read_only_socket,
+    identify_task,
+)
 from dray.docker_api.engine import EngineProxy
 from dray.docker_api.gate import AccessGate, AccessStore
 from dray.docker_api.serving import DockerApi, reject_connection
 from dray.errors import DrayError, PermissionDenied
-from dray.names import TaskId, is_id
+from dray.names import TaskId
 
 IDLE_TIMEOUT_S: Final = 300.0  # without a connection; the server then exits to free its memory
 _POLL_INTERVAL_S: Final = 5.0
 _CACHED_APIS_MAX: Final = 100  # cached per caller; beyond this, idle ones are evicted
 
 _CONTAINER_ID: Final = re.compile(r"[0-9a-f]{64}")
-_TASK_LABEL: Final = "dray.task-id"
 _UCRED: Final = struct.Struct("3i")  # Linux' `ucred`: process, user, group
 _CACHE_SIZE_MAX: Final = 1_000
 _SO_PEERPIDFD: Final = 77  # since Linux 6.5
@@ -48,7 +54,7 @@ class NodeDockerApi:
 
         Args:
             access: Returns the connector for a task or for the host's root; blocks.
-            cache_directory: Where the tasks' last known engine access is kept.
+            cache_directory: Where the tasks' last known engine access and containers are kept.
         """
         self._get_connector = access
         self._engine = engine
@@ -104,7 +110,12 @@ class NodeDockerApi:
     async def _get_api_for_peer(
         self, connection: socket.socket, *, is_read_only: bool
     ) -> DockerApi:
-        task = await self._peer_resolver.resolve_task(connection)
+        caller = await self._peer_resolver.resolve_task(connection)
+        if caller is None and is_read_only and _read_peer_credentials(connection)[1] == 0:
+            # This socket exists for containers. Root, who holds the node's key and so can act for
+            # any of its tasks, opens it to check what a proxy sees.
+            caller = await self._peer_resolver.find_label_proxy()
+        task = caller.task_id if caller else None
         connector = await asyncio.to_thread(self._get_connector, task)
         key = (task, is_read_only, connector.key)
         if key not in self._apis_by_caller:
@@ -115,7 +126,13 @@ class NodeDockerApi:
                 store = AccessStore(self._cache_directory, task)
                 gate = AccessGate(cluster, self._clock, await asyncio.to_thread(store.read), store)
             api = DockerApi(
-                cluster, self._engine, self._clock, gate=gate, is_read_only=is_read_only
+                cluster,
+                self._engine,
+                self._clock,
+                gate=gate,
+                is_read_only=is_read_only,
+                scope=caller.scope if caller else ContainerScope.BY_CLIENT,
+                mirror_path=self._cache_directory / f"{task}.containers" if task else None,
             )
             self._apis_by_caller.setdefault(key, (cluster, api))  # another connection may be first
         return self._apis_by_caller[key][1]
@@ -151,6 +168,10 @@ def parse_cgroup_container_ids(groups: str) -> list[str]:
     return list(dict.fromkeys(reversed(_CONTAINER_ID.findall(groups))))
 
 
+def _read_peer_credentials(connection: socket.socket) -> tuple[int, ...]:
+    return _UCRED.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size))
+
+
 def _read_peer_cgroups(connection: socket.socket) -> str:
     """Return the cgroups of the process that opened a connection. Blocks.
 
@@ -158,8 +179,7 @@ def _read_peer_cgroups(connection: socket.socket) -> str:
         OSError: It has exited. It could then pass for a process of the host: cgroup v1 reports it
             in the root cgroup, and its id can be reused.
     """
-    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _UCRED.size)
-    process = Path(f"/proc/{_UCRED.unpack(credentials)[0]}")
+    process = Path(f"/proc/{_read_peer_credentials(connection)[0]}")
     groups = (process / "cgroup").read_text()
     flags = (process / "stat").read_bytes().rpartition(b")")[2].split()[6]
     if int(flags) & _PF_EXITING:
@@ -188,9 +208,9 @@ class PeerResolver:
     def __init__(self, engine: EngineProxy) -> None:
         """Use `engine` to look up the task of a container."""
         self._engine = engine
-        self._task_by_container: dict[str, str] = {}
+        self._task_by_container: dict[str, CallingTask | None] = {}
 
-    async def resolve_task(self, connection: socket.socket) -> TaskId | None:
+    async def resolve_task(self, connection: socket.socket) -> CallingTask | None:
         """Return the task that opened a connection; None for any other process on the host.
 
         Raises:
@@ -203,18 +223,27 @@ class PeerResolver:
             raise PermissionDenied("cannot identify the connecting process") from error
         for container in parse_cgroup_container_ids(groups):
             if task := await self._get_container_task(container):
-                return TaskId(task)
+                return task
         return None
 
-    async def _get_container_task(self, container: str) -> str:
-        """Return the task of a container; empty: it has none, or is another engine's."""
+    async def find_label_proxy(self) -> CallingTask | None:
+        """Return the newest local task that sees all nodes through the read-only socket."""
+        with contextlib.suppress(DrayError):
+            reply = await self._engine.request("GET", "/containers/json")
+            for row in filter(has_read_only_socket, reply.json() if reply.status == 200 else ()):
+                task = await self._get_container_task(row["Id"])
+                if task is not None and task.scope is ContainerScope.CLUSTER:
+                    return task
+        return None
+
+    async def _get_container_task(self, container: str) -> CallingTask | None:
+        """Return the task of a container; None: it has none, or is another engine's."""
         if container not in self._task_by_container:
             reply = await self._engine.request("GET", f"/containers/{container}/json")
-            labels = {} if reply.status >= 400 else reply.json()["Config"].get("Labels") or {}
             if reply.status >= 400 and reply.status != 404:
                 raise DrayError(f"the Docker Engine failed to inspect container {container}")
             if len(self._task_by_container) >= _CACHE_SIZE_MAX:
                 self._task_by_container.clear()
-            task = labels.get(_TASK_LABEL, "")
-            self._task_by_container[container] = task if is_id(task) else ""
+            task = identify_task(reply.json()) if reply.status < 400 else None
+            self._task_by_container[container] = task
         return self._task_by_container[container]

@@ -6,17 +6,21 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Awaitable, Callable, Mapping
+from pathlib import Path
 from typing import Final, TypeAlias
 
 from dray.clock import Clock
 from dray.docker_api.cluster import CachedCluster
+from dray.docker_api.container_mirror import ContainerMirror
 from dray.docker_api.core.container_names import (
     add_dray_name_filters,
     drop_keepers,
     may_list_keepers,
 )
+from dray.docker_api.core.discovery.callers import ContainerScope
 from dray.docker_api.core.routes import ClusterEndpoint, Route, route_request
 from dray.docker_api.core.values import get_http_status
+from dray.docker_api.discovery import DiscoveryHandlers, is_discovery_request
 from dray.docker_api.engine import EngineProxy
 from dray.docker_api.events import EventsHandler
 from dray.docker_api.gate import AccessGate, GuardedEngine
@@ -55,6 +59,8 @@ class DockerApi:
         *,
         gate: AccessGate | None,
         is_read_only: bool = False,
+        scope: ContainerScope = ContainerScope.BY_CLIENT,
+        mirror_path: Path | None = None,
     ) -> None:
         """Serve the cluster and the engine to one caller.
 
@@ -62,9 +68,14 @@ class DockerApi:
             cluster: The cluster, with the caller's credentials.
             gate: Limits the caller's access to the engine; None: only `is_read_only` does.
             is_read_only: Reject all writes, and all reads of the engine's files.
+            mirror_path: Where the last known containers of all nodes are kept.
         """
         self._gate = gate
         self._engine = GuardedEngine(engine, self._get_engine_access)
+        self._scope = scope
+        self._mirror = ContainerMirror(cluster, clock, mirror_path)
+        self._discovery = DiscoveryHandlers(self._mirror, self._engine, clock)
+        self._events = EventsHandler(cluster, self._engine, clock)
         reads = ReadHandlers(cluster, self._engine, clock)
         logs = LogHandlers(cluster, reads, clock)
         self._is_read_only = is_read_only
@@ -89,7 +100,7 @@ class DockerApi:
             ClusterEndpoint.PING: reads.ping,
             ClusterEndpoint.VERSION: reads.version,
             ClusterEndpoint.INFO: reads.info,
-            ClusterEndpoint.EVENTS: EventsHandler(cluster, self._engine, clock).stream,
+            ClusterEndpoint.EVENTS: self._events.stream,
             ClusterEndpoint.SWARM: reads.inspect_swarm,
             ClusterEndpoint.NODES: reads.list_nodes,
             ClusterEndpoint.NODE: reads.inspect_node,
@@ -127,6 +138,7 @@ class DockerApi:
     async def close_connections(self) -> None:
         """End all connections."""
         await cancel_and_wait(*self._connection_tasks)
+        await self._mirror.close()
         if self._gate is not None:
             await self._gate.close()
 
@@ -198,6 +210,8 @@ class DockerApi:
         try:
             if self._is_read_only and not _is_read_request(request):
                 raise PermissionDenied("this socket is read-only")
+            if response := await self._discover(target, request, reader, writer):
+                return await send_response(response, request, reader, writer)
             if target.endpoint is None and not target.unsupported_hint:
                 request.change_uri(add_dray_name_filters(request.uri))
                 if self._engine.is_hidden or not may_list_keepers(request.method, request.uri):
@@ -214,6 +228,24 @@ class DockerApi:
         except DrayError as error:
             response = _error_response(error)
         return await send_response(response, request, reader, writer)
+
+    async def _discover(
+        self,
+        target: Route,
+        request: IncomingRequest,
+        reader: asyncio.StreamReader,
+        writer: asyncio.StreamWriter,
+    ) -> HandlerResult:
+        """Serve a request about the containers of all nodes; None: it is another request."""
+        if not self._scope.is_cluster_for(request.headers.get("user-agent", "")):
+            return None
+        if target.endpoint is ClusterEndpoint.EVENTS:
+            await request.read_body(reader, writer)
+            return await self._events.stream(target, self._discovery)
+        if is_discovery_request(request.method, request.uri):
+            await request.read_body(reader, writer)
+            return await self._discovery.respond(request.uri)
+        return None
 
     async def _list_containers(self, uri: str) -> Reply:
         reply = await self._engine.request("GET", uri)

@@ -70,9 +70,17 @@ def _match_pattern(entry: Entry, key: str, values: frozenset[str]) -> bool:
     identifier = entry.id if key == "id" else entry.name
     for value in values:
         with contextlib.suppress(re.error, OverflowError):
-            if value == identifier or re.search(value, identifier):
+            if value == identifier or any(
+                re.search(value, text) for text in {identifier, identifier.removeprefix("/")}
+            ):
                 return True
     return False
+
+
+def _match_key_or_value(entry: Entry, key: str, values: frozenset[str]) -> bool:
+    ids_by_name = entry.filter_values.get(key)
+    assert isinstance(ids_by_name, Mapping)
+    return not values.isdisjoint((*ids_by_name, *ids_by_name.values()))
 
 
 def _match_up_to_date(entry: Entry, key: str, _: frozenset[str]) -> bool:
@@ -105,6 +113,13 @@ _FILTERS_BY_KIND: Final[Mapping[str, Mapping[str, _FilterMatcher]]] = {
     },
     "secret": {**_COMMON_FILTERS, "names": _match_name},
     "config": _COMMON_FILTERS,
+    "container": {
+        **_COMMON_FILTERS,
+        "name": _match_pattern,
+        "status": _match_exact,
+        "health": _match_exact,
+        "network": _match_key_or_value,
+    },
     "network": {
         "id": _match_pattern,
         "name": _match_pattern,
@@ -176,7 +191,7 @@ def filter_entries(kind: str, entries: Iterable[Entry], filters: Filters) -> lis
                 hint=f"one of {', '.join(sorted(known))}",
             )
     normalized = {key: _normalize_values(key, values) for key, values in filters.items()}
-    if kind == "network":
+    if kind in ("network", "container"):
         _check_patterns((*filters.get("id", ()), *filters.get("name", ())))
     keys = {key for key, values in normalized.items() if values}
     alternatives = keys & _IDENTIFIER_FILTERS if kind in ("secret", "config") else set()

@@ -1,0 +1,1 @@
+"""Presents the tasks of all nodes as containers, for proxies that route by labels."""
