@@ -44,6 +44,7 @@ class BlockingCalls(BlockingCore):
     get_usage_history = wrap_call(Client.get_usage_history)
     get_web = wrap_call(Client.get_web)
     get_web_session = wrap_call(Client.get_web_session)
+    inspect_data = wrap_call(Client.inspect_data)
     inspect_images = wrap_stream(Client.inspect_images)
     join = wrap_call(Client.join)
     list_alert_targets = wrap_call(Client.list_alert_targets)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from typing import Any, Final, TypeVar
 
 from dray import views
@@ -214,6 +214,14 @@ class VolumeCalls(StreamCalls, UnaryCalls):
             source_volume=source[1],
         )
         return self._stream_and_decode(request, views.ForkVolumeResponse)
+
+    async def inspect_data(
+        self, names: Sequence[str], nodes: Sequence[str]
+    ) -> views.InspectDataResponse:
+        """Report what Docker volumes and host paths contain on these nodes."""
+        request = cluster_pb2.InspectDataRequest(nodes=nodes)
+        request.query.names.extend(names)
+        return await self._call(request, views.InspectDataResponse)
 
     async def snapshot_project(self, project: str) -> views.SnapshotProjectResponse:
         """Take a snapshot of a project's replicated volumes; a revert uses only an apply's own."""

@@ -41,7 +41,7 @@ from dray.model import (
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
 from dray.views.nodes import Orphan
-from dray.views.storage import StorageQuery, StorageRemoval
+from dray.views.storage import DataQuery, StorageQuery, StorageRemoval
 from dray.views.streams import CopyOptions, DnsQuery, ExecStart, LogQuery, PortTarget
 from dray.views.usage import UsageQuery
 
@@ -733,6 +733,7 @@ class OpenRelay:
             is here.
         send_bundle: Send such a bundle; NOT_FOUND: it is not here.
         tunnel_connection: Carry what both sides of a backup job's connection send.
+        inspect_data: Report what some volumes and host paths contain.
         transfer: The relay's `archive` pieces are for or from another node. None: they are the
             leader's.
     """
@@ -763,6 +764,7 @@ class OpenRelay:
     store_bundle: BundleArchive | None = None
     send_bundle: BundleArchive | None = None
     tunnel_connection: TunnelConnection | None = None
+    inspect_data: DataQuery | None = None
     transfer: TransferGrant | None = None
 
 

@@ -30,9 +30,8 @@ POLL_INTERVAL_S: Final = 0.25
 async def check_existing_compose_volumes(client: Client, project: ProjectSpec) -> None:
     """Refuse a new project whose services might start without data that is on this host.
 
-    dray places a new service on any node with free capacity and creates its volume there, empty. A
-    user who migrates from `docker compose` has the old volume on one host, and would find the
-    database without its data.
+    The cluster adopts the volumes that `docker compose` has left on its nodes. This covers a host
+    that is no node, and the schedulers of earlier releases.
 
     Single-node clusters and services that are pinned to a node are exempt.
 
@@ -53,7 +52,8 @@ async def check_existing_compose_volumes(client: Client, project: ProjectSpec) -
     try:
         await client.get_project(project.name, with_environment=False)
     except NotFound:
-        if len((await client.list_nodes()).nodes) < 2:
+        nodes = [node.record.name for node in (await client.list_nodes()).nodes]
+        if len(nodes) < 2 or await _are_on_nodes(client, list(names.values()), nodes):
             return
         volumes = ", ".join(sorted(names.values()))
         services = ", ".join(service.name for service in unpinned)
@@ -64,6 +64,14 @@ async def check_existing_compose_volumes(client: Client, project: ProjectSpec) -
             "`deploy.placement.constraints: [node.hostname == NAME]`; `dray node ls` shows "
             "the NAME",
         ) from None
+
+
+async def _are_on_nodes(client: Client, names: list[str], nodes: list[str]) -> bool:
+    try:
+        inventories = (await client.inspect_data(names, nodes)).inventories
+    except DrayError:
+        return False
+    return {entry.name for inventory in inventories for entry in inventory.entries} >= set(names)
 
 
 def _may_start_without_volume(service: ServiceSpec, volumes: Collection[str]) -> bool:

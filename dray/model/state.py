@@ -172,6 +172,8 @@ class ProjectParts:
         service_addresses: Virtual IPs of services that have tasks on this node.
         traffic_shares: Shares of the traffic that revisions get during a canary update.
         member_services: The project's services whose replicas are members of a set, on any node.
+        adoptable_volumes: Names of Docker volumes that the node takes over for the project, whoever
+            has created them.
     """
 
     project: str
@@ -182,6 +184,7 @@ class ProjectParts:
     service_addresses: tuple[ServiceAddress, ...] = ()
     traffic_shares: tuple[TrafficShare, ...] = ()
     member_services: tuple[MemberService, ...] = ()
+    adoptable_volumes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

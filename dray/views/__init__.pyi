@@ -160,6 +160,11 @@ from .status import RoundStatus as RoundStatus
 from .status import SchedulerStatus as SchedulerStatus
 from .status import SetNetworkEncryptionResponse as SetNetworkEncryptionResponse
 from .status import UpdateClusterResponse as UpdateClusterResponse
+from .storage import DataEntry as DataEntry
+from .storage import DataInventory as DataInventory
+from .storage import DataQuery as DataQuery
+from .storage import DataWriter as DataWriter
+from .storage import InspectDataResponse as InspectDataResponse
 from .storage import ListStorageResponse as ListStorageResponse
 from .storage import MoveVolumeResponse as MoveVolumeResponse
 from .storage import RecoverVolumeResponse as RecoverVolumeResponse

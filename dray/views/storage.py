@@ -5,9 +5,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from dray.model import NodeInfo
 from dray.views.header import NO_HEADER, ResponseHeader
 
 __all__ = [
+    "DataEntry",
+    "DataInventory",
+    "DataQuery",
+    "DataWriter",
+    "InspectDataResponse",
     "ListStorageResponse",
     "MoveVolumeResponse",
     "RecoverVolumeResponse",
@@ -137,6 +143,86 @@ class StorageRemoved:
 
 
 @dataclass(frozen=True, slots=True)
+class DataQuery:
+    """Asks a node what some volumes and host paths contain, whoever has created them.
+
+    Attributes:
+        names: Docker's names of volumes, and absolute paths; at most 1,000.
+        compose_project: Also report what the containers of this `docker compose` project write to;
+            empty: none.
+    """
+
+    names: tuple[str, ...] = ()
+    compose_project: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DataWriter:
+    """A container that is no task of the cluster, and has a volume or a path mounted writable.
+
+    Attributes:
+        container: Its name.
+        project: Its Compose project or Swarm stack; empty: none.
+        service: Its service there.
+        target: The path of the mount in the container.
+        is_running: It runs, is paused, or is being restarted.
+        server_directory: The directory in the mount on which it runs a known database server;
+            empty: it runs none.
+    """
+
+    container: str
+    project: str = ""
+    service: str = ""
+    target: str = ""
+    is_running: bool = False
+    server_directory: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DataEntry:
+    """A volume or a host path on a node.
+
+    Attributes:
+        name: Docker's name of the volume, or the path.
+        has_content: It has files, or they could not be listed.
+        database: The database whose files it has, such as "PostgreSQL"; empty: none was recognized.
+        size_bytes: Size of the files that were seen.
+        is_partial: It may have more files than were seen.
+        modified_unix_s: When the newest of those files was modified; 0: unknown.
+        is_remote: It is not on the node's own disks, and was not read.
+        project: The project that owns the volume; empty: none.
+        writers: The containers outside the cluster that may write to it, at most 10.
+    """
+
+    name: str
+    has_content: bool = False
+    database: str = ""
+    size_bytes: int = 0
+    is_partial: bool = False
+    modified_unix_s: float = 0.0
+    is_remote: bool = False
+    project: str = ""
+    writers: tuple[DataWriter, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class DataInventory:
+    """The volumes and paths of a query that exist on one node.
+
+    Attributes:
+        entries: The volumes and paths.
+        node: Name of the node; the scheduler fills it in.
+        problem: Why entries may be missing; empty: none is.
+        info: What placement constraints refer to; the scheduler fills it in. None: unknown.
+    """
+
+    entries: tuple[DataEntry, ...] = ()
+    node: str = ""
+    problem: str = ""
+    info: NodeInfo | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ListStorageResponse:
     """A part of what a node's engine stores. The list is complete when the stream ends with OK.
 
@@ -192,3 +278,16 @@ class RemoveStorageResponse:
 
     header: ResponseHeader | None = None
     removed: StorageRemoved | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class InspectDataResponse:
+    """What some volumes and host paths contain.
+
+    Attributes:
+        header: The response header.
+        inventories: One for each node, also for those that did not respond.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    inventories: tuple[DataInventory, ...] = ()

@@ -13,7 +13,11 @@ from dray.daemon.log import Logger
 from dray.errors import DeadlineExceeded, Unavailable
 from dray.names import ClusterId
 from dray.node.agent.tasks.task_table import TaskTable
-from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER, filter_removable_volumes
+from dray.node.runtime.core.volumes import (
+    LABEL_VOLUME_CLUSTER,
+    filter_removable_volumes,
+    is_adopted,
+)
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal
 
@@ -73,7 +77,12 @@ class VolumeRemover:
             self._log.info("volumes not removed", project=project, reason="tasks are still here")
             return
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
+        adopted = {volume.name for volume in volumes if is_adopted(volume)}
         for name in filter_removable_volumes(names, volumes, project, cluster_id):
+            if name in adopted:
+                await self._runtime.label_volume(name, ())
+                self._log.info("adopted volume kept", project=project, volume=name)
+                continue
             refused = await self._runtime.remove_volume(name)
             if refused is None:
                 self._log.info("volume removed", project=project, volume=name)

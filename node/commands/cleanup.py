@@ -34,6 +34,7 @@ from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
+    is_adopted,
 )
 from dray.node.runtime.interface import Runtime
 from dray.node.settings import NodeSettings
@@ -227,7 +228,8 @@ async def _clean_up_volumes(
     """
     await finish_changes(runtime)
     label = (LABEL_VOLUME_CLUSTER, cluster_id)
-    removed = await runtime.list_volumes(label) if remove else ()
+    listed = await runtime.list_volumes(label) if remove else ()
+    removed = [volume for volume in listed if not is_adopted(volume)]
     for volume in removed:
         refused = await runtime.remove_volume(volume.name)
         if refused is not None:

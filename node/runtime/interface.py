@@ -29,6 +29,7 @@ from dray.model import (
     StringMap,
 )
 from dray.names import ClusterId, TaskId
+from dray.node.runtime.setups import ContainerSetup
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
 HELPER_VOLUME_PATH: Final = "/volume"
@@ -894,11 +895,19 @@ class Runtime(Protocol):
         ...
 
     async def find_volume(self, name: str) -> Volume | None:
-        """Return a volume with the labels that it was created with; None: there is none."""
+        """Return a volume with its own and its added labels; None: there is none."""
         ...
 
     async def remove_engine_volume(self, name: str) -> Refused | None:
         """Like `remove_volume`, but data and snapshots in the node's pool stay."""
+        ...
+
+    async def read_setup(self, container_id: str) -> ContainerSetup | None:
+        """Return what a container runs and mounts, dray's or not; None: it does not exist."""
+        ...
+
+    async def list_compose_containers(self, project: str) -> tuple[str, ...]:
+        """Return the ids of a `docker compose` project's containers, running or not."""
         ...
 
     async def volume_exists(self, name: str) -> bool:

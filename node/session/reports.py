@@ -43,7 +43,6 @@ from dray.node.agent.core.task import TaskState
 from dray.node.interfaces import Discovery
 from dray.node.runtime import interface as runtime_interface
 from dray.node.runtime.core.volumes import (
-    LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
     read_last_used_unix_s,
@@ -224,8 +223,10 @@ class StatusReporter:
             cluster_id = self._agent.cluster_id
             assert cluster_id is not None
             number = self._agent.volumes_changed.version  # first, or a change meanwhile is missed
+            assigned, adopter = self._agent.assigned, self._agent.volume_keeping.adopter
+            projects = tuple(assigned.projects.values()) if assigned else ()
             try:
-                volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
+                volumes = await adopter.adopt_and_list(cluster_id, projects)
             except (Unavailable, DeadlineExceeded):
                 volumes = None
             listed = listed if volumes is None else tuple(map(_to_node_volume, volumes))

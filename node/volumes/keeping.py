@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +25,7 @@ from dray.node.runtime.core.volumes import (
 )
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
+from dray.node.volumes.adoption import VolumeAdopter
 from dray.utils.atomic_files import write_file
 
 CHECK_INTERVAL_S: Final = 15.0  # `docker container prune` lifts the protection until then
@@ -40,6 +41,7 @@ class VolumeKeeping:
         self, runtime: Runtime, directory: Path, volumes_changed: ChangeSignal, log: Logger
     ) -> None:
         """Start without knowing any volume; the state is stored in `directory`."""
+        self.adopter = VolumeAdopter(runtime, log)
         self._runtime = runtime
         self._path = directory / _FILE_NAME
         self._volumes_changed = volumes_changed
@@ -57,9 +59,10 @@ class VolumeKeeping:
         self._order = frozenset(names)
         self._volumes_changed.notify()
 
-    def mark_used(self, names: Iterable[str]) -> None:
+    def mark_used(self, names: Collection[str]) -> None:
         """Protect volumes that a task is about to mount."""
         self._used.update(names)
+        self.adopter.mark_used(names)
         self._volumes_changed.notify()
 
     async def send_reports(self, send: Callable[[KeptVolumeReport], Awaitable[None]]) -> None:

@@ -27,6 +27,7 @@ from dray.names import ID_BYTES, NodeId, id_text
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.state.core.interfaces import RelayInput, RelayOutput
 from dray.views import (
+    DataInventory,
     DnsAnswer,
     ExecOutput,
     ImageInfo,
@@ -256,6 +257,8 @@ def _decode_output(kind: str | None, request: node_pb2.RelayRequest) -> RelayOut
             return from_proto(request.image, ImageInfo, name="image")
         case "storage":
             return from_proto(request.storage, StorageAnswer, name="storage")
+        case "inventory":
+            return from_proto(request.inventory, DataInventory, name="inventory")
         case "removed":
             return from_proto(request.removed, StorageRemoved, name="removed")
         case "usage":

@@ -59,6 +59,7 @@ from dray.node.runtime.interface import (
     VolumeRequest,
 )
 from dray.node.runtime.listener import EventListener
+from dray.node.runtime.setups import ContainerSetup
 from dray.views import ImageInfo, ImageLookup, StorageAnswer, StoredImage, StoredVolume
 from tests.fakes.engine import (
     Call,
@@ -661,6 +662,19 @@ class FakeRuntime:
     async def remove_engine_volume(self, name: str) -> Refused | None:
         """Remove a volume; the fake has no pool."""
         return await self.remove_volume(name)
+
+    async def read_setup(self, container_id: str) -> ContainerSetup | None:
+        """Return what a container runs and mounts, dray's or not; None: it does not exist."""
+        container = (await self._get_engine()).containers.get(container_id)
+        if container is None:
+            return None
+        request, slot = container.request, container.request.identity.slot
+        owner = (slot.project, slot.service, request.identity.task_id)
+        return ContainerSetup(request.name, request.spec, container.is_running, *owner)
+
+    async def list_compose_containers(self, project: str) -> tuple[str, ...]:
+        """Return the ids of a `docker compose` project's containers, running or not."""
+        return ()
 
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""

@@ -7007,6 +7007,72 @@ class RemoveStorageResponse(_message.Message):
 Global___RemoveStorageResponse: _TypeAlias = RemoveStorageResponse  # noqa: Y015
 
 @_typing.final
+class InspectDataRequest(_message.Message):
+    """Asks what some volumes and host paths contain."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    QUERY_FIELD_NUMBER: _builtins.int
+    NODES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def query(self) -> _node_pb2.DataQuery:
+        """The volumes and paths."""
+
+    @_builtins.property
+    def nodes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The nodes, by name or id; at most 200."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        query: _node_pb2.DataQuery | None = ...,
+        nodes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "query", b"query"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "nodes", b"nodes", "query", b"query"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InspectDataRequest: _TypeAlias = InspectDataRequest  # noqa: Y015
+
+@_typing.final
+class InspectDataResponse(_message.Message):
+    """What some volumes and host paths contain."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    INVENTORIES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def inventories(self) -> _containers.RepeatedCompositeFieldContainer[_node_pb2.DataInventory]:
+        """One for each node, also for those that did not respond."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        inventories: _abc.Iterable[_node_pb2.DataInventory] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "inventories", b"inventories"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InspectDataResponse: _TypeAlias = InspectDataResponse  # noqa: Y015
+
+@_typing.final
 class OidcRule(_message.Message):
     """The CI jobs that may use a deploy key. A job must meet every condition. Each list has at most 16
     items of 255 bytes.

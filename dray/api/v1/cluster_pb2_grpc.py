@@ -475,6 +475,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataResponse.FromString,
                 _registered_method=True)
+        self.InspectData = channel.unary_unary(
+                '/dray.api.v1.ClusterService/InspectData',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.FromString,
+                _registered_method=True)
         self.RemoveStorage = channel.unary_stream(
                 '/dray.api.v1.ClusterService/RemoveStorage',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveStorageRequest.SerializeToString,
@@ -1247,6 +1252,13 @@ class ClusterServiceServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def InspectData(self, request, context):
+        """Reports what volumes and host paths contain on nodes. An apply calls it on the leader.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveStorage(self, request, context):
         """Removes images, volumes and what is kept for builds from a node's engine.
         """
@@ -1885,6 +1897,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RevertProjectData,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataResponse.SerializeToString,
+            ),
+            'InspectData': grpc.unary_unary_rpc_method_handler(
+                    servicer.InspectData,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.SerializeToString,
             ),
             'RemoveStorage': grpc.unary_stream_rpc_method_handler(
                     servicer.RemoveStorage,
@@ -4404,6 +4421,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/RevertProjectData',
             dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RevertProjectDataResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def InspectData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/InspectData',
+            dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.InspectDataResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -245,6 +245,8 @@ class ClusterServiceStub:
     """Takes a snapshot of a project's replicated volumes. An apply calls it on the leader."""
     RevertProjectData: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RevertProjectDataRequest, _cluster_pb2.RevertProjectDataResponse]
     """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
+    InspectData: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.InspectDataRequest, _cluster_pb2.InspectDataResponse]
+    """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
     RemoveStorage: _grpc.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]
@@ -503,6 +505,8 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Takes a snapshot of a project's replicated volumes. An apply calls it on the leader."""
     RevertProjectData: _aio.UnaryStreamMultiCallable[_cluster_pb2.RevertProjectDataRequest, _cluster_pb2.RevertProjectDataResponse]  # type: ignore[assignment]
     """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
+    InspectData: _aio.UnaryUnaryMultiCallable[_cluster_pb2.InspectDataRequest, _cluster_pb2.InspectDataResponse]  # type: ignore[assignment]
+    """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
     RemoveStorage: _aio.UnaryStreamMultiCallable[_cluster_pb2.RemoveStorageRequest, _cluster_pb2.RemoveStorageResponse]  # type: ignore[assignment]
     """Removes images, volumes and what is kept for builds from a node's engine."""
     Join: _aio.UnaryUnaryMultiCallable[_cluster_pb2.JoinRequest, _cluster_pb2.JoinResponse]  # type: ignore[assignment]
@@ -1286,6 +1290,14 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_cluster_pb2.RevertProjectDataResponse], _abc.AsyncIterator[_cluster_pb2.RevertProjectDataResponse]]:
         """Undoes the last apply of a project, and returns its replicated volumes to their earlier data."""
+
+    @_abc_1.abstractmethod
+    def InspectData(
+        self,
+        request: _cluster_pb2.InspectDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.InspectDataResponse, _abc.Awaitable[_cluster_pb2.InspectDataResponse]]:
+        """Reports what volumes and host paths contain on nodes. An apply calls it on the leader."""
 
     @_abc_1.abstractmethod
     def RemoveStorage(

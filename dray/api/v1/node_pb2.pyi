@@ -2428,6 +2428,7 @@ class OpenRelay(_message.Message):
     STORE_BUNDLE_FIELD_NUMBER: _builtins.int
     SEND_BUNDLE_FIELD_NUMBER: _builtins.int
     TUNNEL_CONNECTION_FIELD_NUMBER: _builtins.int
+    INSPECT_DATA_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
     relay_id: _builtins.bytes
     """Random, 16 bytes; names the relay and is the proof that it was asked for. Used once."""
@@ -2536,6 +2537,10 @@ class OpenRelay(_message.Message):
         """Carry what both sides of a backup job's connection send."""
 
     @_builtins.property
+    def inspect_data(self) -> Global___DataQuery:
+        """Report what some volumes and host paths contain."""
+
+    @_builtins.property
     def transfer(self) -> _replication_pb2.TransferGrant:
         """The relay's `archive` pieces are for or from another node. Absent: they are the leader's."""
 
@@ -2568,13 +2573,14 @@ class OpenRelay(_message.Message):
         store_bundle: Global___BundleArchive | None = ...,
         send_bundle: Global___BundleArchive | None = ...,
         tunnel_connection: _backup_pb2.TunnelConnection | None = ...,
+        inspect_data: Global___DataQuery | None = ...,
         transfer: _replication_pb2.TransferGrant | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "check_ports", b"check_ports", "connect", b"connect", "copy_from", b"copy_from", "copy_to", b"copy_to", "daemon_logs", b"daemon_logs", "dns", b"dns", "exec", b"exec", "fetch_image", b"fetch_image", "inspect_data", b"inspect_data", "inspect_images", b"inspect_images", "load_image", b"load_image", "logs", b"logs", "members", b"members", "metrics", b"metrics", "project_images", b"project_images", "purpose", b"purpose", "relay_id", b"relay_id", "remove_storage", b"remove_storage", "replicas", b"replicas", "save_image", b"save_image", "send_bundle", b"send_bundle", "serve_repository", b"serve_repository", "storage", b"storage", "store_bundle", b"store_bundle", "task_image", b"task_image", "transfer", b"transfer", "tunnel_connection", b"tunnel_connection", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection"]  # noqa: Y015
+    _WhichOneofReturnType_purpose: _TypeAlias = _typing.Literal["logs", "exec", "copy_from", "copy_to", "members", "dns", "load_image", "fetch_image", "connect", "storage", "remove_storage", "usage", "inspect_images", "save_image", "project_images", "backup", "serve_repository", "replicas", "metrics", "check_ports", "daemon_logs", "task_image", "store_bundle", "send_bundle", "tunnel_connection", "inspect_data"]  # noqa: Y015
     _WhichOneofArgType_purpose: _TypeAlias = _typing.Literal["purpose", b"purpose"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_purpose) -> _WhichOneofReturnType_purpose | None: ...
 
@@ -2727,6 +2733,7 @@ class RelayRequest(_message.Message):
     TUNNEL_FIELD_NUMBER: _builtins.int
     REPLICA_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
+    INVENTORY_FIELD_NUMBER: _builtins.int
     archive: _builtins.bytes
     """A piece of a tar archive or of a connection, at most 64 KiB."""
     @_builtins.property
@@ -2793,6 +2800,10 @@ class RelayRequest(_message.Message):
     def transfer(self) -> _replication_pb2.TransferReport:
         """The state of a direct transfer."""
 
+    @_builtins.property
+    def inventory(self) -> Global___DataInventory:
+        """What some volumes and host paths contain."""
+
     def __init__(
         self,
         *,
@@ -2813,12 +2824,13 @@ class RelayRequest(_message.Message):
         tunnel: _backup_pb2.TunnelData | None = ...,
         replica: _replication_pb2.ReplicaReport | None = ...,
         transfer: _replication_pb2.TransferReport | None = ...,
+        inventory: Global___DataInventory | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["archive", b"archive", "backup", b"backup", "dns", b"dns", "end", b"end", "exec_output", b"exec_output", "hello", b"hello", "image", b"image", "inventory", b"inventory", "log_lines", b"log_lines", "log_notice", b"log_notice", "members", b"members", "message", b"message", "pull", b"pull", "removed", b"removed", "replica", b"replica", "storage", b"storage", "transfer", b"transfer", "tunnel", b"tunnel", "usage", b"usage"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel", "replica", "transfer"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "log_lines", "log_notice", "exec_output", "archive", "members", "dns", "end", "pull", "storage", "removed", "usage", "image", "backup", "tunnel", "replica", "transfer", "inventory"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -3368,6 +3380,174 @@ class StorageRemoved(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StorageRemoved: _TypeAlias = StorageRemoved  # noqa: Y015
+
+@_typing.final
+class DataQuery(_message.Message):
+    """Asks a node what some volumes and host paths contain, whoever has created them."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAMES_FIELD_NUMBER: _builtins.int
+    COMPOSE_PROJECT_FIELD_NUMBER: _builtins.int
+    compose_project: _builtins.str
+    """Also report what the containers of this `docker compose` project write to; empty: none."""
+    @_builtins.property
+    def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Docker's names of volumes, and absolute paths; at most 1,000."""
+
+    def __init__(
+        self,
+        *,
+        names: _abc.Iterable[_builtins.str] | None = ...,
+        compose_project: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compose_project", b"compose_project", "names", b"names"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataQuery: _TypeAlias = DataQuery  # noqa: Y015
+
+@_typing.final
+class DataInventory(_message.Message):
+    """The volumes and paths of a query that exist on one node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENTRIES_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    INFO_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    """Name of the node; the scheduler fills it in."""
+    problem: _builtins.str
+    """Why entries may be missing; empty: none is."""
+    @_builtins.property
+    def entries(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataEntry]:
+        """The volumes and paths."""
+
+    @_builtins.property
+    def info(self) -> _state_pb2.NodeInfo:
+        """What placement constraints refer to; the scheduler fills it in. Absent: unknown."""
+
+    def __init__(
+        self,
+        *,
+        entries: _abc.Iterable[Global___DataEntry] | None = ...,
+        node: _builtins.str = ...,
+        problem: _builtins.str = ...,
+        info: _state_pb2.NodeInfo | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["info", b"info"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["entries", b"entries", "info", b"info", "node", b"node", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataInventory: _TypeAlias = DataInventory  # noqa: Y015
+
+@_typing.final
+class DataEntry(_message.Message):
+    """A volume or a host path on a node.
+    python: required=name
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NAME_FIELD_NUMBER: _builtins.int
+    HAS_CONTENT_FIELD_NUMBER: _builtins.int
+    DATABASE_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    IS_PARTIAL_FIELD_NUMBER: _builtins.int
+    MODIFIED_UNIX_S_FIELD_NUMBER: _builtins.int
+    IS_REMOTE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    WRITERS_FIELD_NUMBER: _builtins.int
+    name: _builtins.str
+    """Docker's name of the volume, or the path."""
+    has_content: _builtins.bool
+    """It has files, or they could not be listed."""
+    database: _builtins.str
+    """The database whose files it has, such as "PostgreSQL"; empty: none was recognized."""
+    size_bytes: _builtins.int
+    """Size of the files that were seen."""
+    is_partial: _builtins.bool
+    """It may have more files than were seen."""
+    modified_unix_s: _builtins.float
+    """When the newest of those files was modified; 0: unknown."""
+    is_remote: _builtins.bool
+    """It is not on the node's own disks, and was not read."""
+    project: _builtins.str
+    """The project that owns the volume; empty: none."""
+    @_builtins.property
+    def writers(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataWriter]:
+        """The containers outside the cluster that may write to it, at most 10."""
+
+    def __init__(
+        self,
+        *,
+        name: _builtins.str = ...,
+        has_content: _builtins.bool = ...,
+        database: _builtins.str = ...,
+        size_bytes: _builtins.int = ...,
+        is_partial: _builtins.bool = ...,
+        modified_unix_s: _builtins.float = ...,
+        is_remote: _builtins.bool = ...,
+        project: _builtins.str = ...,
+        writers: _abc.Iterable[Global___DataWriter] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "has_content", b"has_content", "is_partial", b"is_partial", "is_remote", b"is_remote", "modified_unix_s", b"modified_unix_s", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "writers", b"writers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataEntry: _TypeAlias = DataEntry  # noqa: Y015
+
+@_typing.final
+class DataWriter(_message.Message):
+    """A container that is no task of the cluster, and has a volume or a path mounted writable.
+    python: required=container
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CONTAINER_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    IS_RUNNING_FIELD_NUMBER: _builtins.int
+    SERVER_DIRECTORY_FIELD_NUMBER: _builtins.int
+    container: _builtins.str
+    """Its name."""
+    project: _builtins.str
+    """Its Compose project or Swarm stack; empty: none."""
+    service: _builtins.str
+    """Its service there."""
+    target: _builtins.str
+    """The path of the mount in the container."""
+    is_running: _builtins.bool
+    """It runs, is paused, or is being restarted."""
+    server_directory: _builtins.str
+    """The directory in the mount on which it runs a known database server; empty: it runs none."""
+    def __init__(
+        self,
+        *,
+        container: _builtins.str = ...,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        target: _builtins.str = ...,
+        is_running: _builtins.bool = ...,
+        server_directory: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "is_running", b"is_running", "project", b"project", "server_directory", b"server_directory", "service", b"service", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataWriter: _TypeAlias = DataWriter  # noqa: Y015
 
 @_typing.final
 class UsageQuery(_message.Message):

@@ -1061,6 +1061,7 @@ class ProjectParts(_message.Message):
     SERVICE_ADDRESSES_FIELD_NUMBER: _builtins.int
     TRAFFIC_SHARES_FIELD_NUMBER: _builtins.int
     MEMBER_SERVICES_FIELD_NUMBER: _builtins.int
+    ADOPTABLE_VOLUMES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     @_builtins.property
@@ -1095,6 +1096,10 @@ class ProjectParts(_message.Message):
     def member_services(self) -> _containers.RepeatedCompositeFieldContainer[Global___MemberService]:
         """The project's services whose replicas are members of a set, on whatever node."""
 
+    @_builtins.property
+    def adoptable_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Names of Docker volumes that the node takes over for the project, whoever has created them."""
+
     def __init__(
         self,
         *,
@@ -1106,10 +1111,11 @@ class ProjectParts(_message.Message):
         service_addresses: _abc.Iterable[Global___ServiceAddress] | None = ...,
         traffic_shares: _abc.Iterable[Global___TrafficShare] | None = ...,
         member_services: _abc.Iterable[Global___MemberService] | None = ...,
+        adoptable_volumes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "creatable_volumes", b"creatable_volumes", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

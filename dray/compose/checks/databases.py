@@ -22,18 +22,27 @@ _DATA_DIRECTORIES: Final = frozenset(
         "/bitnami/mysql/data",
         "/bitnami/postgresql",
         "/bitnami/redis/data",
+        "/bitnami/postgresql/data",
         "/data/db",
         "/usr/share/elasticsearch/data",
         "/usr/share/opensearch/data",
         "/var/lib/clickhouse",
         "/var/lib/etcd",
         "/var/lib/mysql",
+        "/var/lib/pgsql/data",
         "/var/lib/postgresql",
         "/var/lib/postgresql/data",
         "/var/lib/rabbitmq",
         "/var/lib/redis",
         "/var/opt/mssql",
     }
+)
+# With a version since PostgreSQL 18; in the user's home directory with TimescaleDB and Spilo.
+_POSTGRES_DIRECTORY: Final = re.compile(
+    r"/var/lib/postgresql/[0-9.]+(?:/(?:data|docker|main))?|.*/postgres/pgdata(?:/data)?"
+)
+_DIRECTORY_OPTION: Final = re.compile(
+    r"(?:^| )(?:-D ?|(?:--(?:datadir|data-dir|dbpath|dir)|data_directory)[= ])(/[\w./-]+)(?: |$)"
 )
 # These declare a `VOLUME`, so they have data without any mount.
 _DATABASE_IMAGES: Final = frozenset({"mariadb", "mongo", "mysql", "postgis", "postgres"})
@@ -45,15 +54,26 @@ _SERVER_IMAGES: Final = frozenset(
         *_CACHE_IMAGES,
         *("clickhouse-server", "elasticsearch", "etcd", "mongodb", "opensearch", "percona"),
         *("percona-server", "pgvector", "postgresql", "rabbitmq", "timescaledb"),
+        "timescaledb-ha",
     }
 )
-_SERVER_PROGRAMS: Final = frozenset(
-    {
-        *("clickhouse-server", "elasticsearch", "etcd", "mariadbd", "mariadbd-safe", "mongod"),
-        *("mysqld", "mysqld_safe", "opensearch", "postgres", "postmaster", "rabbitmq-server"),
-        *("patroni", "redis-server", "sqlservr", "valkey-server"),
-    }
-)
+# Forks share a name, as they share their files.
+_SERVER_PROGRAMS: Final = {
+    **dict.fromkeys(("patroni", "postgres", "postmaster"), "PostgreSQL"),
+    **dict.fromkeys(("mariadbd", "mariadbd-safe", "mysqld", "mysqld_safe"), "MySQL"),
+    **dict.fromkeys(("elasticsearch", "opensearch"), "Elasticsearch"),
+    **dict.fromkeys(("redis-server", "valkey-server"), "Redis"),
+    "clickhouse-server": "ClickHouse",
+    "etcd": "etcd",
+    "mongod": "MongoDB",
+    "rabbitmq-server": "RabbitMQ",
+    "sqlservr": "SQL Server",
+}
+_ENGINE_BY_IMAGE: Final = {
+    **dict.fromkeys(("mariadb", "mysql", "percona", "percona-server"), "MySQL"),
+    **dict.fromkeys(_CACHE_IMAGES, "Redis"),
+    "mongo": "MongoDB",
+}
 _NO_SERVER_OPTIONS: Final = frozenset({"--help", "--sentinel", "--version", "-V"})
 _COMMAND_SEPARATOR: Final = re.compile(r"[;&|\n]")
 _SUBCOMMAND: Final = re.compile(r"[a-z][a-z_-]*|\S+\.(?:jar|js|php|py|rb)")
@@ -75,9 +95,6 @@ def has_database_files(container: ContainerSpec) -> bool:
 def find_database_mounts(container: ContainerSpec) -> list[Mount]:
     """Return the named volumes and bind mounts that a known database writes its files to."""
     mounts = _find_data_directory_mounts(container)
-    if not mounts and get_image_name(container) in _DATABASE_IMAGES:
-        moved = next((v.value for v in container.environment if v.name == "PGDATA"), None)
-        mounts = [m for m in container.mounts if f"{moved}/".startswith(f"{m.target.rstrip('/')}/")]
     kinds = (MountKind.VOLUME, MountKind.BIND)
     return [m for m in mounts if m.kind in kinds and m.source and not m.read_only]
 
@@ -100,6 +117,23 @@ def identify_server(container: ContainerSpec) -> str:
         return ""
     name = get_image_name(container)
     return "database" if name in _SERVER_IMAGES else f"image {name}"
+
+
+def identify_engine(container: ContainerSpec) -> str:
+    """Return the database whose server a command starts, such as "PostgreSQL"; empty: none.
+
+    The container must have its image's entry point and command filled in.
+    """
+    for program, options in _split_commands(container):
+        if program.startswith("-"):  # the images' entry points pass options on to their server
+            options.append(program)
+            engine = _ENGINE_BY_IMAGE.get(get_image_name(container), "")
+            engine = engine or ("PostgreSQL" if _get_pgdata(container) else "")
+        else:
+            engine = _SERVER_PROGRAMS.get(program, "")
+        if engine:
+            return engine if _NO_SERVER_OPTIONS.isdisjoint(options) else ""
+    return ""
 
 
 def identify_program(container: ContainerSpec) -> str:
@@ -140,7 +174,7 @@ def _split_commands(container: ContainerSpec) -> Iterator[tuple[str, list[str]]]
 def locate_database(container: ContainerSpec, mount: Mount) -> str:
     """Return the directory in a volume where a server has its files, if its spec chooses one."""
     subpath = mount.volume.subpath if mount.volume else ""
-    moved = next((v.value for v in container.environment if v.name == "PGDATA"), None) or ""
+    moved = _find_chosen_directory(container)
     target = f"{mount.target.rstrip('/')}/"
     inner = moved.removeprefix(target) if moved.startswith(target) else ""
     return posixpath.normpath(posixpath.join(subpath, inner))
@@ -151,7 +185,31 @@ def get_image_name(container: ContainerSpec) -> str:
     return container.image.reference.partition("@")[0].rpartition("/")[2].partition(":")[0]
 
 
+def _get_pgdata(container: ContainerSpec) -> str:
+    return next((v.value for v in container.environment if v.name == "PGDATA"), None) or ""
+
+
+def _find_chosen_directory(container: ContainerSpec) -> str:
+    """Return the data directory that a server's options or `PGDATA` name; empty: the default."""
+    for program, options in _split_commands(container):
+        is_passed_on = program.startswith("-") and get_image_name(container) in _SERVER_IMAGES
+        if (is_passed_on or program in _SERVER_PROGRAMS) and (
+            option := _DIRECTORY_OPTION.search(" ".join((program, *options)))
+        ):
+            return option[1]
+    return _get_pgdata(container)
+
+
 def _find_data_directory_mounts(container: ContainerSpec) -> list[Mount]:
+    if container.mounts and (chosen := _find_chosen_directory(container)):
+        above = [m for m in container.mounts if f"{chosen}/".startswith(f"{m.target.rstrip('/')}/")]
+        if above:
+            return [max(above, key=lambda mount: len(mount.target))]
     is_cache = get_image_name(container) in _CACHE_IMAGES
     directories = _DATA_DIRECTORIES | {"/data"} if is_cache else _DATA_DIRECTORIES
-    return [m for m in container.mounts if posixpath.normpath(m.target) in directories]
+    return [
+        mount
+        for mount in container.mounts
+        if (target := posixpath.normpath(mount.target)) in directories
+        or _POSTGRES_DIRECTORY.fullmatch(target)
+    ]

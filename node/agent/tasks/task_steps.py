@@ -16,7 +16,15 @@ from typing import Final, Protocol
 
 from dray.clock import Clock
 from dray.errors import DrayError
-from dray.model import MemoryKill, Mount, PullPolicy, RestartCondition, ServiceKey, SlotKey
+from dray.model import (
+    MemoryKill,
+    Mount,
+    PullPolicy,
+    RestartCondition,
+    ServiceKey,
+    SlotKey,
+    has_data,
+)
 from dray.names import TaskId
 from dray.node.agent.core.adoption import explain_foreign_container, make_exit_event
 from dray.node.agent.core.anonymous_volumes import substitute_anonymous_volumes
@@ -78,6 +86,7 @@ from dray.node.runtime.interface import (
     StartResult,
     VolumeRequest,
 )
+from dray.node.volumes.inventory.inspector import DataInspector
 from dray.templates.swarm import expand_file_content
 
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
@@ -88,6 +97,7 @@ LOG_TAIL_TIMEOUT_S: Final = 2.0  # of a container that is not restarted
 LOG_TAIL_QUICK_TIMEOUT_S: Final = 0.5  # of one that is; reading usually takes about 10 ms
 REMOVAL_WAIT_S: Final = 1.0  # of a restart, for an outdated container: archiving may take longer
 NO_LEASE_REASON: Final = "waits for the leader, which is unreachable: a singleton needs a lease"
+RIVAL_POLL_INTERVAL_S: Final = 2.0  # while another server uses a task's database
 PLATFORM_CRASH_WINDOW_S: Final = 5.0  # a program for another processor fails at once, if it does
 
 VolumePreparer = Callable[
@@ -222,6 +232,7 @@ class TaskStepExecutor:
             on_volumes_used: Called with the named volumes of each new container.
         """
         self.attach_gate = AttachGate(clock)
+        self._data_inspector = DataInspector(runtime)
         self._on_volumes_used = on_volumes_used
         self._prepare_volumes = prepare_volumes
         self._write_leases = write_leases or WriteLeaseGate(NullFence())
@@ -501,6 +512,17 @@ class TaskStepExecutor:
             obstacle := await self.attach_gate.wait_for_client(state.task_id)
         ):
             return obstacle
+        entry = work.spec_entry
+        if not has_data(entry.template.container):
+            return await self._start_with_leases(work, state)
+        async with self._data_inspector.guard_start(
+            state.container_id, is_job=entry.is_job, is_tenant=entry.confinement is not None
+        ) as rival:
+            if rival:
+                return StepFailed(f"waits: {rival}", RIVAL_POLL_INTERVAL_S)
+            return await self._start_with_leases(work, state)
+
+    async def _start_with_leases(self, work: AttemptSpec, state: TaskState) -> TaskEvent:
         if not await self._context.authorize_container_start(work):
             return StepRejected(Refused(RefusalKind.OTHER, NO_LEASE_REASON, retryable=True))
         if reason := await self._write_leases.describe_wait(work):

@@ -30,8 +30,9 @@ from dray.node.features.volumes.backups.tunnel import (
 )
 from dray.node.runtime.interface import HELPER_VOLUME_PATH
 from dray.node.session.relays import Relay, RelayInput
+from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.standing import SnapshotStream, StandingRounds
-from dray.views import CopyOptions, VolumeTarget
+from dray.views import CopyOptions, DataQuery, VolumeTarget
 
 CHUNK_BYTES: Final = 65_536
 MEMORY_BYTES_MAX: Final = 1_048_576  # smaller uploads never touch the disk
@@ -64,6 +65,7 @@ def declare_volumes(node: Node) -> Feature:
         relays={
             "copy_from": _serve_copy_from,
             "copy_to": _serve_copy_to,
+            "inspect_data": partial(_serve_inventory, DataInspector(node.runtime)),
             "backup": partial(serve_backup_job, jobs, connections),
             "tunnel_connection": partial(_serve_tunnel_connection, connections),
             "serve_repository": _serve_repository,
@@ -102,6 +104,12 @@ async def _remove_unfinished_copies(node: Node) -> None:
             node.agent.volumes_changed.notify()
             await asyncio.Event().wait()
         await node.clock.sleep(ADOPTION_WAIT_S)
+
+
+async def _serve_inventory(
+    inspector: DataInspector, node: Node, relay: Relay, query: DataQuery
+) -> None:
+    await relay.send(await inspector.inspect(query))
 
 
 async def _serve_copy_from(node: Node, relay: Relay, options: CopyOptions) -> None:

@@ -25,6 +25,7 @@ _LABEL_PREFIX: Final = "dray."  # prefix of the labels that identify a volume's 
 LABEL_VOLUME_CLUSTER: Final = "dray.cluster-id"
 LABEL_VOLUME_PROJECT: Final = "dray.project"
 LABEL_VOLUME_KEY: Final = "dray.volume"
+LABEL_VOLUME_ADOPTED: Final = "dray.adopted"  # only ever added: the project did not create it
 LABEL_VOLUME_LAST_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
 
 _LABEL_STACK: Final = "com.docker.stack.namespace"
@@ -133,7 +134,13 @@ def build_volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) 
         LABEL_VOLUME_PROJECT: project,
         LABEL_VOLUME_KEY: spec.key,
     }
+    labels.pop(LABEL_VOLUME_ADOPTED, None)
     return VolumeRequest(spec.name, spec.driver or "local", spec.driver_opts, string_map(labels))
+
+
+def is_adopted(volume: Volume) -> bool:
+    """Return whether a volume's project has only taken it over, and so must not delete it."""
+    return LABEL_VOLUME_ADOPTED in dict(volume.labels)
 
 
 def read_last_used_unix_s(volume: Volume) -> float:

@@ -65,6 +65,7 @@ from dray.node.runtime.docker.core.create_request import (
 )
 from dray.node.runtime.docker.core.errors import classify_engine_error, to_single_line
 from dray.node.runtime.docker.core.inspect_cache import InspectCache
+from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT, parse_setup
 from dray.node.runtime.docker.core.storage import (
     label_volume_name,
     labelled_volume_name,
@@ -124,6 +125,7 @@ from dray.node.runtime.interface import (
 )
 from dray.node.runtime.listener import EventListener
 from dray.node.runtime.processes import DEFAULT_PIDS_MIN, watch_process_exit
+from dray.node.runtime.setups import ContainerSetup
 from dray.utils.backoff import Backoff
 from dray.views import ImageInfo, ImageLookup, StorageAnswer
 
@@ -734,7 +736,7 @@ class DockerRuntime:
         request = VolumeRequest(label_volume_name(name), labels=labels)
         async with self._keepers.release(name):
             result = await self._delete(_get_volume_path(request.name))
-            created = result or await self._create_volume(request)
+            created = result or (await self._create_volume(request) if labels else None)
         if isinstance(created, Refused):
             raise Unavailable(f"cannot label volume {name}: {created.message}")
 
@@ -768,9 +770,21 @@ class DockerRuntime:
         """Return the mounts of all running or paused containers, sorted by name."""
         return await list_mounts(self._client)
 
+    async def read_setup(self, container_id: str) -> ContainerSetup | None:
+        """Return what a container runs and mounts, dray's or not; None: it does not exist."""
+        details = await self._get_or_none(f"/containers/{quote_path_segment(container_id)}/json")
+        return None if details is None else parse_setup(details)
+
+    async def list_compose_containers(self, project: str) -> tuple[str, ...]:
+        """Return the ids of a `docker compose` project's containers, running or not."""
+        filters = json.dumps({"label": [f"{LABEL_COMPOSE_PROJECT}={project}"]})
+        query = {"all": "1", "filters": filters}
+        entries = await self._client.call("GET", "/containers/json", query=query)
+        return tuple(entry["Id"] for entry in entries)
+
     async def volume_exists(self, name: str) -> bool:
         """Return whether a volume of that name is on this node."""
-        return await self.find_volume(name) is not None
+        return await self._get_or_none(_get_volume_path(name)) is not None
 
     async def list_volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
@@ -807,9 +821,13 @@ class DockerRuntime:
         return None
 
     async def find_volume(self, name: str) -> Volume | None:
-        """Return a volume with the labels that it was created with; None: there is none."""
+        """Return a volume with its own and its added labels; None: there is none."""
         details = await self._get_or_none(_get_volume_path(name))
-        return None if details is None else volume_from_json(details)
+        if details is None:
+            return None
+        companion = await self._get_or_none(_get_volume_path(label_volume_name(name)))
+        merged = merge_companion_labels((details, companion)) if companion else ()
+        return volume_from_json(merged[0] if merged else details)
 
     async def close(self) -> None:
         """End all streams and connections; containers keep running. It may be repeated."""

@@ -33,6 +33,7 @@ from dray.scheduler.features.volumes.core.releases import (
     get_undo_snapshot_id,
     has_replicated_volumes,
 )
+from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.state.core.lookup import find_project, services_of
 from dray.scheduler.state.environment import HandlerResult
@@ -158,7 +159,7 @@ class ProjectWriteHandlers(Handlers):
             return draft_apply(snapshot, wanted, call)
 
         taken = await self._snapshot_before_apply(request, spec.name, draft)
-        result = await self._writer.commit_or_dry_run(
+        result = await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, _with_data_snapshot(draft, taken.snapshot_id), intent=intent, is_large=is_large
         )
         if not taken.problem:
@@ -233,7 +234,7 @@ class ProjectWriteHandlers(Handlers):
                 stays_stopped=request.stays_stopped,
             )
 
-        result = await self._writer.commit_or_dry_run(
+        result = await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, draft, is_large=len(replicas) > _INLINE_SERVICES_MAX
         )
         notes = manual_scale_warnings(result.state.snapshot, request.project, replicas)
@@ -262,7 +263,7 @@ class ProjectWriteHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return runs.run_service(snapshot, request.project, request.service, options, call)
 
-        return await self._writer.commit_or_dry_run(
+        return await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, draft, is_large=options.spec is not None or self._needs_thread(request.project)
         )
 

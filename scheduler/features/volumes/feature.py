@@ -10,6 +10,7 @@ from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.volumes.core import problems
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
+from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.moves import MoveHandlers, ReplicationHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.features.volumes.handlers.storage import StorageHandlers
@@ -35,6 +36,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
 VOLUMES: Final = Feature(
     handlers=(
         StorageHandlers,
+        InventoryHandlers,
         MoveHandlers,
         ReplicationHandlers,
         SnapshotHandlers,

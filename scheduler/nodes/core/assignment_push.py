@@ -34,6 +34,7 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId
+from dray.scheduler.nodes.core.volume_owners import may_adopt
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
 from dray.scheduler.planning.rollout import target_revision
@@ -172,6 +173,12 @@ def _project_parts(
         addresses,
         shares,
         _list_member_services(snapshot, name),
+        adoptable_volumes=tuple(
+            volume_name
+            for volume in filter(is_local_volume, volumes)
+            for volume_name in sorted(_volume_names(volume, assignment, records))
+            if may_adopt(snapshot, VolumeKey(name, volume_name), assignment.node_id)
+        ),
     )
 
 

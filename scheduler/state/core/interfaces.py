@@ -29,6 +29,7 @@ from dray.names import NodeId, SchedulerId, TaskId
 from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.views import (
+    DataInventory,
     DnsAnswer,
     ExecInput,
     ExecOutput,
@@ -144,6 +145,7 @@ RelayOutput: TypeAlias = (
     | LogNotice
     | ExecOutput
     | MembersAnswer
+    | DataInventory
     | DnsAnswer
     | ImageInfo
     | PullProgress

@@ -344,6 +344,7 @@ class VolumePin:
         is_removed: The current copy no longer exists: the next task starts with an empty one.
         replication: None: this copy was never replicated.
         operation: The running operation on it, or the last one; None: there was none.
+        is_external: The project has only found the volume there, and does not own it.
     """
 
     project: str
@@ -359,6 +360,7 @@ class VolumePin:
     is_removed: bool = False
     replication: VolumeReplication | None = None
     operation: VolumeOperation | None = None
+    is_external: bool = False
 
     @property
     def running_operation(self) -> VolumeOperation | None:

@@ -688,6 +688,7 @@ class VolumePin(_message.Message):
     IS_REMOVED_FIELD_NUMBER: _builtins.int
     REPLICATION_FIELD_NUMBER: _builtins.int
     OPERATION_FIELD_NUMBER: _builtins.int
+    IS_EXTERNAL_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -710,6 +711,8 @@ class VolumePin(_message.Message):
     """A user has given up the current copy while its node was lost."""
     is_removed: _builtins.bool
     """The current copy no longer exists: the next task starts with an empty one."""
+    is_external: _builtins.bool
+    """The project has only found the volume there, and does not own it."""
     @_builtins.property
     def stale_copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]:
         """Replaced copies that may still exist, oldest first, at most 64."""
@@ -738,10 +741,11 @@ class VolumePin(_message.Message):
         is_removed: _builtins.bool = ...,
         replication: Global___VolumeReplication | None = ...,
         operation: Global___VolumeOperation | None = ...,
+        is_external: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "operation", b"operation", "replication", b"replication"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_external", b"is_external", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015

@@ -62,7 +62,7 @@ from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Store, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, client_channel, server
-from dray.views import Orphan, Role, User
+from dray.views import DataInventory, Orphan, Role, User
 from tests.builders import CLUSTER_ID, EPOCH, a_node, an_id, node_id
 from tests.fakes.store import MemoryData, MemoryStore
 
@@ -128,10 +128,14 @@ class FakeRelays:
         self.scripts: dict[NodeId, list[RelayOutput | DrayError]] = {}
         self.opened: list[tuple[NodeId, OpenRelay]] = []
         self.relays: list[FakeRelay] = []
+        self.inventories: dict[NodeId, list[RelayOutput | DrayError]] = {}  # absent: no data
 
     @asynccontextmanager
     async def open(self, node_id: NodeId, request: OpenRelay) -> AsyncIterator[Relay]:
         """Give a relay to a node that has a script."""
+        if request.inspect_data is not None:
+            yield FakeRelay(self.inventories.get(node_id, [DataInventory()]), request)
+            return
         self.opened.append((node_id, request))
         if node_id not in self.scripts:
             raise Unavailable("the node has no stream")

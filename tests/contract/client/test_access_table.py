@@ -61,7 +61,7 @@ TABLE = {
     "SetSync": "admin deployer tenant",
     "UpdateNode RemoveNode": f"{OPERATORS} admin-task node",
     "UpdateCluster RemoveOrphans UpdateRebalancing RotateGossipKey RenewIngressCertificates "
-    "SetNetworkEncryption SetSilence RemoveStorage ListTokens RemoveToken": OPERATORS,
+    "SetNetworkEncryption SetSilence RemoveStorage InspectData ListTokens RemoveToken": OPERATORS,
     "CreateToken": "admin operator",
     "SetUser RemoveUser CreateDeployKey ListDeployKeys RemoveDeployKey GetAuthority "
     "ReplaceAuthority RetireAuthorities GetSecretsKeys RotateSecretsKey RetireSecretsKeys": "admin",

@@ -37,6 +37,7 @@ from dray.views import (
     BackupCredentials,
     BackupSelection,
     BackupTargetSpec,
+    DataInventory,
     Role,
     TransferProgress,
     User,
@@ -66,6 +67,9 @@ class Nodes:
     @asynccontextmanager
     async def open(self, node, request):
         """Give the relay of a job that has ended."""
+        if request.inspect_data:
+            yield FakeRelay([DataInventory()], request)
+            return
         job = request.backup
         self.jobs.append((node, job))
         self.changed.set()

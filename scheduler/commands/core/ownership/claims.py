@@ -226,7 +226,7 @@ def _list_stored_claims(snapshot: Snapshot) -> Iterator[Claim]:
         if service.spec.dray.ingress:
             yield from list_host_claims(key.project, (service.spec,))
     for pin in snapshot.volume_pins.values():  # they outlive a project, as its data does
-        if not pin.volume.startswith("/"):
+        if not (pin.volume.startswith("/") or pin.is_external):
             yield Claim(pin.project, ClaimKind.VOLUME, pin.volume)
 
 

@@ -52,7 +52,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.templates.swarm import (
     PlaceholderValues,
@@ -108,7 +108,7 @@ def pinning_volume_keys(
         if mount.kind is MountKind.BIND:
             if is_everywhere(mount.source):
                 continue
-            is_own = _must_spread_over_nodes(
+            is_own = must_spread_over_nodes(
                 spec
             ) and not context.network_file_systems.nodes_by_export(mount.source)
             (slot_paths if is_own else names).append(mount.source)
@@ -144,10 +144,10 @@ def task_volume_keys(
 
 def may_have_per_slot_data(spec: ServiceSpec) -> bool:
     """Return whether the slots of a service may have different data."""
-    return spec.task.container.placeholders or _must_spread_over_nodes(spec)
+    return spec.task.container.placeholders or must_spread_over_nodes(spec)
 
 
-def _must_spread_over_nodes(spec: ServiceSpec) -> bool:
+def must_spread_over_nodes(spec: ServiceSpec) -> bool:
     """Return whether not all replicas may be on one node."""
     return 0 < spec.placement.replicas_per_node_max < spec.mode.replicas
 
@@ -434,10 +434,10 @@ def _node_for_new_data(
 def external_volume_pins(
     context: PlanningContext, service: ServiceKey, spec: ServiceSpec
 ) -> list[VolumePin]:
-    """Return the pins of a service's volumes that other projects have created.
+    """Return the pins of a service's volumes that its project has not created.
 
     These are external, or left behind by a removed project under the same `name:`. A volume that
-    exists on several nodes does not pin.
+    projects have on several nodes, or on none, pins only where the service's apply has found it.
     """
     record = context.snapshot.projects.get(service.project)
     external = (
@@ -457,9 +457,29 @@ def external_volume_pins(
         return []
     by_volume: dict[str, dict[NodeId, VolumePin]] = {}
     for pin in context.snapshot.volume_pins.values():
-        if pin.volume in names or (pin.volume in inherited and _is_left_for(context, pin, spec)):
+        is_used = pin.volume in names or (
+            pin.volume in inherited and _is_left_for(context, pin, spec)
+        )
+        if is_used and not pin.is_external:
             by_volume.setdefault(pin.volume, {})[pin.node_id] = pin
+    for name in names:
+        own = context.snapshot.volume_pins.get(VolumeKey(service.project, name))
+        is_open = len(by_volume.get(name, ())) != 1
+        if is_open and own is not None and is_external_pin_valid(context.snapshot, own, spec):
+            by_volume[name] = {own.node_id: own}
     return [pin for _, pins in sorted(by_volume.items()) if len(pins) == 1 for pin in pins.values()]
+
+
+def is_external_pin_valid(snapshot: Snapshot, pin: VolumePin, spec: ServiceSpec) -> bool:
+    """Return whether a service stays where its external volume was found.
+
+    dray does not move such a volume, so a constraint overrides the pin.
+    """
+    node = snapshot.nodes.get(pin.node_id)
+    is_released = pin.is_given_up or pin.is_removed or spec.dray.volume_loss is VolumeLoss.ACCEPT
+    if not pin.is_external or node is None or is_released or must_spread_over_nodes(spec):
+        return False
+    return may_be_eligible(spec, replace(node, taints=()))
 
 
 def _is_left_for(context: PlanningContext, pin: VolumePin, spec: ServiceSpec) -> bool:
@@ -497,7 +517,9 @@ def _pin_updates(context: PlanningContext, pins: list[VolumePin]) -> Iterator[Ve
     for pin in pins:
         node = nodes.get(pin.node_id)
         is_reported = node is not None and pin.volume in node.volumes
-        if is_reported and not pin.is_made and not pin.is_removed:
+        if pin.is_external:
+            yield StoreVerdict(replace(pin, is_external=False), "it is no longer external")
+        elif is_reported and not pin.is_made and not pin.is_removed:
             yield StoreVerdict(replace(pin, is_made=True), "its node has it")
         elif pin.is_given_up and node is not None and node.condition is NodeCondition.READY:
             yield StoreVerdict(replace(pin, is_given_up=False), "its node is back")

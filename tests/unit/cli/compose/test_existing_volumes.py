@@ -19,7 +19,14 @@ from dray.model import (
     ServiceSpec,
     VolumeSpec,
 )
-from dray.views import GetProjectResponse, ListNodesResponse, Node
+from dray.views import (
+    DataEntry,
+    DataInventory,
+    GetProjectResponse,
+    InspectDataResponse,
+    ListNodesResponse,
+    Node,
+)
 from tests.builders import a_container, a_node, a_service
 
 HERE = Placement((PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n1"),))
@@ -28,7 +35,8 @@ HERE = Placement((PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n1")
 class Cluster:
     """Has so many nodes, and the project or not."""
 
-    def __init__(self, nodes: int = 2, *, has_project: bool = False) -> None:
+    def __init__(self, nodes: int = 2, *, has_project: bool = False, volumes=()) -> None:
+        self._volumes = volumes
         self._nodes = nodes
         self._has_project = has_project
 
@@ -37,6 +45,11 @@ class Cluster:
         if not self._has_project:
             raise NotFound(f"there is no project {name}")
         return GetProjectResponse()
+
+    async def inspect_data(self, names, nodes) -> InspectDataResponse:
+        """Return the volumes that a node has."""
+        entries = tuple(map(DataEntry, self._volumes))
+        return InspectDataResponse(inventories=(DataInventory(entries),))
 
     async def list_nodes(self) -> ListNodesResponse:
         """Return the nodes."""
@@ -72,6 +85,11 @@ async def test_a_database_does_not_begin_empty_elsewhere() -> None:
     ) as error:
         await check(Cluster(), with_volume(Placement()))
     assert "node.hostname" in error.value.hint
+
+
+async def test_a_volume_on_a_node_is_left_to_the_cluster() -> None:
+    """The scheduler places the service there."""
+    await check(Cluster(volumes=["shop_data"]), with_volume(Placement()))
 
 
 async def test_nothing_else_is_refused() -> None:

@@ -71,6 +71,24 @@ def test_a_server_is_told_from_its_tools(service, server):
 
 
 @pytest.mark.parametrize(
+    ("service", "target"),
+    [
+        ("image: postgres:18", "/var/lib/postgresql/18/docker"),
+        ("image: timescale/timescaledb-ha:pg17", "/opt/postgres/pgdata/data"),
+        ("image: timescale/timescaledb, environment: {PGDATA: /pg/data}", "/pg"),
+        ("image: mine, environment: {PGDATA: /pg}", "/pg"),
+        ("image: mysql, command: --datadir=/db/files", "/db"),
+        ("image: mine, command: mongod --dbpath /db", "/db"),
+    ],
+)
+def test_replicas_on_a_chosen_data_directory_are_refused(service, target):
+    """The image, `PGDATA` or an option chooses it."""
+    db = f'{service}, volumes: ["data:{target}"]'
+    with pytest.raises(FailedPrecondition, match="2 database servers"):
+        check_database_servers(store(db=db), store(db=f"{db}, deploy: {{replicas: 2}}"), "shop")
+
+
+@pytest.mark.parametrize(
     "after",
     [
         {"db": DB, "postgres": DB},

@@ -1,0 +1,30 @@
+"""Describes what any container of the engine runs and mounts, whoever has created it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from dray.model import ContainerSpec
+
+
+@dataclass(frozen=True, slots=True)
+class ContainerSetup:
+    """A container's effective configuration, which includes the defaults of its image.
+
+    Attributes:
+        spec: Its image, command, `PGDATA` and mounts; all volumes have Docker's names.
+        is_running: It runs, is paused, or is being restarted.
+        project: Its project in dray or Compose, or its Swarm stack; empty: none.
+        service: Its service there.
+        task_id: Empty: it is no task of dray.
+        mount_points: Where the engine mounts its volumes on the node, by name.
+    """
+
+    name: str
+    spec: ContainerSpec
+    is_running: bool = False
+    project: str = ""
+    service: str = ""
+    task_id: str = ""
+    mount_points: Mapping[str, str] = field(default_factory=dict)

@@ -1,0 +1,1 @@
+"""Finds out what the node's volumes and directories contain, and which containers write to them."""

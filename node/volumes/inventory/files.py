@@ -1,0 +1,134 @@
+"""Reads a bounded part of a directory tree, in threads that a hanging mount may keep."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import stat
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import Any, Final, TypeVar
+
+READ_TIMEOUT_S: Final = 1.5
+THREADS_MAX: Final = 256  # those that hang never end
+ENTRIES_MAX: Final = 5_000
+_WALK_TIMEOUT_S: Final = 0.2
+_DATABASE_DEPTH_MAX: Final = 3  # directories between the mount and the files: `18/docker`
+_DATABASE_BY_FILE: Final = {
+    "PG_VERSION": "PostgreSQL",
+    "ibdata1": "MySQL",
+    "aria_log_control": "MySQL",
+    "WiredTiger": "MongoDB",
+    "dump.rdb": "Redis",
+    "appendonly.aof": "Redis",
+    "appendonlydir": "Redis",
+    "master.mdf": "SQL Server",
+    "mnesia": "RabbitMQ",
+    "node.lock": "Elasticsearch",
+}
+_Result = TypeVar("_Result")
+
+
+@dataclass(frozen=True, slots=True)
+class Contents:
+    """What a path contains; the fields are those of `DataEntry`.
+
+    Attributes:
+        database_directory: Where the database's files are, relative to the path.
+    """
+
+    exists: bool = False
+    has_content: bool = False
+    database: str = ""
+    database_directory: str = ""
+    size_bytes: int = 0
+    is_partial: bool = False
+    modified_unix_s: float = 0.0
+
+
+def read_contents(path: str) -> Contents:
+    """Return what a file or a directory contains, without following links below it; blocks.
+
+    Raises:
+        OSError: The path may exist, but cannot be read.
+    """
+    try:
+        root = os.stat(path)
+    except (FileNotFoundError, NotADirectoryError, ValueError):
+        return Contents()
+    if not stat.S_ISDIR(root.st_mode):
+        return Contents(True, True, size_bytes=root.st_size, modified_unix_s=root.st_mtime)
+    deadline_s = time.monotonic() + _WALK_TIMEOUT_S
+    # By name first: the walk may end before it has listed a large directory.
+    known = (kind for name, kind in _DATABASE_BY_FILE.items() if os.path.lexists(f"{path}/{name}"))
+    database, directory = next(known, ""), "."
+    has_files, is_partial, size_bytes, modified_unix_s = False, False, 0, 0.0
+    for count, (parents, name, status) in enumerate(_walk(path, root.st_dev)):
+        if not database and name in _DATABASE_BY_FILE and len(parents) <= _DATABASE_DEPTH_MAX:
+            database, directory = _DATABASE_BY_FILE[name], "/".join(parents) or "."
+        if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
+            has_files, size_bytes = True, size_bytes + status.st_size
+            modified_unix_s = max(modified_unix_s, status.st_mtime)
+        if count >= ENTRIES_MAX or (has_files and time.monotonic() > deadline_s):
+            is_partial = True
+            break
+    return Contents(
+        True, has_files or is_partial, database, directory, size_bytes, is_partial, modified_unix_s
+    )
+
+
+def _walk(path: str, device: int) -> Iterator[tuple[tuple[str, ...], str, os.stat_result]]:
+    """Yield the entries of one file system, breadth first, each with the directories above it."""
+    pending = deque[tuple[str, ...]]([()])
+    while pending:
+        parents = pending.popleft()
+        with (
+            contextlib.suppress(FileNotFoundError, NotADirectoryError),
+            os.scandir(os.path.join(path, *parents)) as entries,
+        ):
+            for entry in entries:
+                try:
+                    status = entry.stat(follow_symlinks=False)
+                except FileNotFoundError:
+                    continue
+                yield parents, entry.name, status
+                if stat.S_ISDIR(status.st_mode) and status.st_dev == device:
+                    pending.append((*parents, entry.name))
+
+
+class PathReader:
+    """Calls blocking functions of a path, outside the event loop's shared pool of threads.
+
+    Callers share a running call, so a path that hangs takes one thread and delays them only once.
+    """
+
+    def __init__(self, timeout_s: float = READ_TIMEOUT_S) -> None:
+        self._timeout_s = timeout_s
+        self._running: dict[tuple[object, str], tuple[asyncio.Future[Any], float]] = {}
+
+    async def call(self, function: Callable[[str], _Result], path: str) -> _Result | None:
+        """Return the function's result; None: it timed out, or raised `OSError`."""
+        loop, key = asyncio.get_running_loop(), (function, path)
+
+        def finish(result: _Result | None) -> None:
+            self._running.pop(key)[0].set_result(result)
+
+        def run() -> None:
+            result = None
+            with contextlib.suppress(OSError, ValueError):
+                result = function(path)
+            with contextlib.suppress(RuntimeError):  # the loop has closed
+                loop.call_soon_threadsafe(finish, result)
+
+        if key not in self._running:
+            if len(self._running) >= THREADS_MAX:
+                return None
+            self._running[key] = (loop.create_future(), loop.time() + self._timeout_s)
+            threading.Thread(target=run, name="read-path", daemon=True).start()
+        future, deadline_s = self._running[key]
+        await asyncio.wait({future}, timeout=max(0.0, deadline_s - loop.time()))
+        return future.result() if future.done() else None

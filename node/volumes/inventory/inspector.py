@@ -1,0 +1,192 @@
+"""Inspects the node's data on demand: for the leader, and before a container starts."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import posixpath
+import weakref
+from collections.abc import AsyncIterator, Collection, Iterable, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from dray.compose.checks.databases import find_database_mounts, identify_engine, locate_database
+from dray.model import Mount, MountKind, is_everywhere, is_in_engine
+from dray.node.resources.core.mounts import parse_network_mounts
+from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT
+from dray.node.runtime.interface import Runtime
+from dray.node.runtime.setups import ContainerSetup
+from dray.node.volumes.capture.mounts import is_within
+from dray.node.volumes.inventory.core import DatabaseUse, describe_rival, find_rival
+from dray.node.volumes.inventory.files import Contents, PathReader, read_contents
+from dray.views import DataEntry, DataInventory, DataQuery, DataWriter
+
+NAMES_MAX: Final = 1_000  # of one query
+_WRITERS_MAX: Final = 10  # of one entry
+_CONCURRENT_READS_MAX: Final = 16  # of one query
+
+
+class DataInspector:
+    """Reads the engine and the file system anew for each call, so it costs nothing at rest."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+        self._paths = PathReader()
+        self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
+
+    async def inspect(self, query: DataQuery) -> DataInventory:
+        """Return the volumes and paths of a query that exist."""
+        project = query.compose_project
+        composed = await self._read_setups(
+            await self._runtime.list_compose_containers(project) if project else ()
+        )
+        mounted = (mount.source for setup in composed for mount in _list_written(setup))
+        names = list(dict.fromkeys((*query.names, *mounted)))[:NAMES_MAX]
+        mountinfo = await asyncio.to_thread(Path("/proc/self/mountinfo").read_bytes)
+        exports = {m.path: m.export for m in parse_network_mounts(os.fsdecode(mountinfo))}
+        entries: dict[str, tuple[str, DataEntry]] = {}
+        unread: list[str] = []
+        semaphore = asyncio.Semaphore(_CONCURRENT_READS_MAX)
+
+        async def read(name: str, path: str, owner: str) -> None:
+            above = max((top for top in exports if is_within(path, top)), key=len, default="")
+            if not path or exports.get(above):
+                entries[name] = ("", DataEntry(name, is_remote=True, project=owner))
+                return
+            async with semaphore:
+                contents = await self._paths.call(read_contents, path)
+            if contents is None:
+                unread.append(name)
+            elif contents.exists:
+                entries[name] = (await self._resolve(path), _build_entry(name, owner, contents))
+
+        located = [(name, *place) for name in names if (place := await self._locate(name))]
+        await asyncio.gather(*(read(*place) for place in located))
+        running = await self._list_users([path for path, _ in entries.values() if path])
+        writers = await self._list_writers({s.name: s for s in (*running, *composed)}.values())
+        return DataInventory(
+            tuple(
+                replace(entry, writers=tuple(writers.get(path, ())[:_WRITERS_MAX]))
+                for _, (path, entry) in sorted(entries.items())
+            ),
+            problem=f"it cannot read {min(unread)}" if unread else "",
+        )
+
+    @contextlib.asynccontextmanager
+    async def guard_start(
+        self, container_id: str, *, is_job: bool, is_tenant: bool
+    ) -> AsyncIterator[str]:
+        """Give the reason why a created container must not start; empty: it may, in the block.
+
+        No other task starts on the same database during the block.
+        """
+        setup = await self._runtime.read_setup(container_id)
+        uses = await self._list_databases(setup) if setup and not setup.is_running else []
+        async with contextlib.AsyncExitStack() as stack:
+            for directory in sorted({use.directory for use in uses}):
+                await stack.enter_async_context(self._locks.setdefault(directory, asyncio.Lock()))
+            users = await self._list_users([use.directory for use in uses])
+            running = [use for user in users for use in await self._list_databases(user)]
+            reasons = (
+                describe_rival(use, rival, is_tenant=is_tenant)
+                for use in uses
+                if (rival := find_rival(use, running, is_job=is_job))
+            )
+            yield next(reasons, "")
+
+    async def _locate(self, name: str) -> tuple[str, str] | None:
+        """Return a volume's or path's directory (empty: remote) and project; None: it is absent."""
+        if name.startswith("/"):
+            return name, ""
+        if (volume := await self._runtime.find_volume(name)) is None:
+            return None
+        options, project = dict(volume.options), dict(volume.labels).get(LABEL_VOLUME_PROJECT, "")
+        if is_in_engine(volume.driver, volume.options):
+            return await self._runtime.find_volume_directory(name), project
+        is_bind = not {"bind", "rbind"}.isdisjoint(options.get("o", "").split(","))
+        return options.get("device", "") if is_bind else "", project
+
+    async def _resolve(self, path: str) -> str:
+        return await self._paths.call(os.path.realpath, path) or posixpath.normpath(path)
+
+    async def _locate_mount(self, setup: ContainerSetup, mount: Mount) -> str:
+        """Return the real path of a mount's volume or directory; empty: it has none."""
+        place = await self._locate(mount.source)
+        path = (place[0] if place else "") or setup.mount_points.get(mount.source, "")
+        return await self._resolve(path) if path else ""
+
+    async def _read_setups(self, container_ids: Iterable[str]) -> list[ContainerSetup]:
+        return [setup for key in container_ids if (setup := await self._runtime.read_setup(key))]
+
+    async def _list_users(self, directories: Collection[str]) -> list[ContainerSetup]:
+        """Return the running containers that may write to one of these real directories."""
+        if not directories:
+            return []
+        containers = await self._runtime.list_mounts()
+        volumes_root = f"{(await self._runtime.info()).data_root}/volumes"
+        real_root = await self._resolve(volumes_root)
+        relevant = set()
+        for path in {path for container in containers for path in container.writable_paths} - {"/"}:
+            if is_within(path, volumes_root):  # most are, and need no thread each
+                real = real_root + path.removeprefix(volumes_root)
+            else:
+                real = await self._resolve(path)
+            if any(is_within(directory, real) for directory in directories):
+                relevant.add(path)
+        ids = (c.container_id for c in containers if not relevant.isdisjoint(c.writable_paths))
+        return [setup for setup in await self._read_setups(ids) if setup.is_running]
+
+    async def _list_writers(self, setups: Iterable[ContainerSetup]) -> dict[str, list[DataWriter]]:
+        """Return the containers that are no tasks, by the real paths that they write to."""
+        writers: dict[str, list[DataWriter]] = {}
+        for setup in setups:
+            served = find_database_mounts(setup.spec) if identify_engine(setup.spec) else ()
+            for mount in () if setup.task_id else _list_written(setup):
+                inner = locate_database(setup.spec, mount) if mount in served else ""
+                writer = DataWriter(
+                    setup.name, setup.project, setup.service, mount.target, setup.is_running, inner
+                )
+                if path := await self._locate_mount(setup, mount):
+                    writers.setdefault(path, []).append(writer)
+        return writers
+
+    async def _list_databases(self, setup: ContainerSetup) -> list[DatabaseUse]:
+        """Return the databases of a container: by its configuration, or else by their files."""
+        configured, engine = find_database_mounts(setup.spec), identify_engine(setup.spec)
+        uses = []
+        for mount in configured or _list_written(setup):
+            if not (root := await self._locate_mount(setup, mount)):
+                continue
+            path = posixpath.normpath(f"{root}/{locate_database(setup.spec, mount)}")
+            contents = await self._paths.call(read_contents, path) or Contents()
+            is_nested = contents.database_directory != "."
+            if configured:
+                has_files = bool(contents.database) and not is_nested
+                uses.append(DatabaseUse(setup, path, mount.source, has_files))
+            elif contents.database and engine in ("", contents.database):
+                path = posixpath.normpath(f"{path}/{contents.database_directory}")
+                uses.append(DatabaseUse(setup, path, mount.source, True, is_nested))
+        return uses
+
+
+def _list_written(setup: ContainerSetup) -> Sequence[Mount]:
+    return [
+        mount
+        for mount in setup.spec.mounts
+        if mount.kind in (MountKind.VOLUME, MountKind.BIND)
+        and not (mount.read_only or is_everywhere(mount.source))
+    ]
+
+
+def _build_entry(name: str, project: str, contents: Contents) -> DataEntry:
+    return DataEntry(
+        name,
+        contents.has_content,
+        contents.database,
+        contents.size_bytes,
+        contents.is_partial,
+        contents.modified_unix_s,
+        project=project,
+    )

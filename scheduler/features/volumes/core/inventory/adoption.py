@@ -1,0 +1,359 @@
+"""Pins a write's new data to the node that has it already, and warns of each empty start.
+
+Services that share data run on one node, so their volumes and paths are decided together. Stored
+pins and constraints limit the choice. Within that, a database outweighs other written files, and
+those outweigh files that are only read.
+"""
+
+from __future__ import annotations
+
+import posixpath
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from typing import Final, TypeAlias
+
+from dray.cluster.upgrade_rules import format_names
+from dray.compose.checks.databases import identify_server, locate_database
+from dray.errors import FailedPrecondition
+from dray.model import JOB_KINDS, Availability, ServiceRecord, ServiceSpec
+from dray.names import NodeId
+from dray.scheduler.features.volumes.core.inventory.search import (
+    DataSearch,
+    DataUse,
+    is_database_mount,
+)
+from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
+from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
+from dray.scheduler.planning.reconcile.data.users import list_data_mounts, list_tasks
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.units import format_bytes
+from dray.views import DataEntry, DataInventory
+
+_COPIES_SHOWN_MAX: Final = 5
+_CONSTRAINT: Final = "`deploy.placement.constraints: [node.hostname == NAME]`"
+_Copies: TypeAlias = Mapping[NodeId, DataEntry]
+
+
+@dataclass(slots=True)
+class Adoption:
+    """What the inventories add to a write.
+
+    Attributes:
+        obstacles: Refusals that end when a container stops; a dry run only warns of them.
+    """
+
+    pins: dict[VolumeKey, VolumePin] = field(default_factory=dict)
+    warnings: list[str] = field(default_factory=list)
+    obstacles: list[FailedPrecondition] = field(default_factory=list)
+
+
+def decide_adoption(
+    snapshot: Snapshot, search: DataSearch, inventories: Sequence[DataInventory], now_unix_s: float
+) -> Adoption:
+    """Return the pins and warnings for a write; `snapshot` is its result.
+
+    Raises:
+        FailedPrecondition: The user must choose the node of a database.
+    """
+    return _Decision(snapshot, search, inventories, now_unix_s).decide()
+
+
+class _Decision:
+    """The decision about one write."""
+
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        search: DataSearch,
+        inventories: Sequence[DataInventory],
+        now_unix_s: float,
+    ) -> None:
+        self._snapshot = snapshot
+        self._search = search
+        self._now_unix_s = now_unix_s
+        self._result = Adoption()
+        self._unfound: set[str] = set()
+        ids = snapshot.node_names
+        self._inventories = {ids[item.node]: item for item in inventories if item.node in ids}
+        self._entries: dict[str, dict[NodeId, DataEntry]] = {}
+        for node_id, inventory in self._inventories.items():
+            for entry in inventory.entries:
+                self._entries.setdefault(entry.name, {})[node_id] = entry
+        self._pins_of_others: dict[str, list[VolumePin]] = {}
+        for pin in snapshot.volume_pins.values():
+            if pin.project != search.project and not (pin.is_removed or pin.export):
+                self._pins_of_others.setdefault(pin.volume, []).append(pin)
+
+    def decide(self) -> Adoption:
+        wanted = {id(use) for use in self._search.wanted}
+        for group in _group_by_node([use for use in self._search.uses if self._is_local(use)]):
+            if uses := [use for use in group if id(use) in wanted]:
+                self._decide_group(group, sorted(uses, key=self._weigh, reverse=True))
+        for record in self._search.new_services:
+            self._result.warnings += self._list_compose_leftovers(record)
+        self._result.warnings += self._list_unasked_nodes()
+        return replace(self._result, warnings=list(dict.fromkeys(self._result.warnings)))
+
+    def _decide_group(self, group: Sequence[DataUse], uses: Sequence[DataUse]) -> None:
+        allowed = nodes = self._list_allowed_nodes(group)
+        if not allowed:  # the planner explains that
+            return
+        deciding: _Copies = {}
+        for use in (use for use in uses if use.pin is None):
+            copies = self._list_best_copies(use, allowed)
+            if self._is_database(use) and not use.is_on_each_node and len(allowed) > 1:
+                self._check_unambiguous(use, copies, allowed, nodes)
+            fitting = {node_id: entry for node_id, entry in copies.items() if node_id in nodes}
+            if len(fitting) == 1 or (fitting and self._needs_choice(use, fitting, nodes)):
+                nodes, deciding = set(fitting), deciding or fitting
+        if deciding:
+            nodes = {max(sorted(nodes), key=lambda node_id: deciding[node_id].modified_unix_s)}
+        for use in uses:
+            self._conclude(use, nodes, has_choice=len(allowed) > 1)
+
+    def _conclude(self, use: DataUse, nodes: Collection[NodeId], *, has_choice: bool) -> None:
+        """Record the pin, the obstacles and the warnings of data that is used on one of `nodes`."""
+        copies, service = self._list_copies(use.name), use.mount.service.service
+        node_id = next(iter(nodes)) if len(nodes) == 1 else None
+        if node_id and (entry := self._entries.get(use.name, {}).get(node_id)):
+            node = self._snapshot.nodes[node_id].name
+            if use.pin is None and (entry.has_content or use.is_external):
+                self._pin(use, node_id)
+            if self._is_database(use):
+                self._result.obstacles += _list_rival_servers(use, entry, node)
+        if not use.mount.is_written or use.is_on_each_node or (use.pin and use.pin.stale_copies):
+            return
+        databases = {other: entry for other, entry in copies.items() if entry.database}
+        copies = databases or copies
+        if not copies.keys().isdisjoint(nodes):
+            if node_id and has_choice and len(copies) > 1:
+                self._result.warnings.append(
+                    f"{service} uses {_label(use.name)} on {self._snapshot.nodes[node_id].name}; "
+                    f"it exists on {self._describe(copies)}"
+                )
+            return
+        if use.pin is None and has_choice:
+            self._unfound.add(use.name)
+        if any(self._find_problem(other) for other in nodes) and not has_choice:
+            return  # its node may have the data
+        for name in (use.name, *use.earlier_names):
+            if older := self._list_copies(name):
+                where = f" on {self._snapshot.nodes[node_id].name}" if node_id else ""
+                self._result.warnings.append(
+                    f"{service} starts empty{where}: {use.mount.mount.target} does not get the "
+                    f"data in {_label(name)} on {self._describe(older)}"
+                )
+
+    def _pin(self, use: DataUse, node_id: NodeId) -> None:
+        self._result.pins[use.key] = VolumePin(
+            use.key.project,
+            use.key.volume,
+            node_id,
+            self._now_unix_s,
+            node_name=self._snapshot.nodes[node_id].name,
+            is_external=use.is_external,
+        )
+
+    def _list_allowed_nodes(self, group: Sequence[DataUse]) -> set[NodeId]:
+        """Return the nodes that pins, running tasks and constraints leave to a group."""
+        snapshot = self._snapshot
+        nodes = {use.pin.node_id for use in group if use.pin and not use.pin.is_removed}
+        for use in () if nodes else group:  # an external volume may be in use without a pin
+            tasks = list_tasks(snapshot, use.key) if use.name in self._entries else ()
+            nodes |= {
+                node_id
+                for node_id, task in tasks
+                if task.slot.project == use.key.project
+                and use.slot in (0, task.slot.slot)
+                and (node_id in self._entries[use.name] or self._find_problem(node_id))
+            }
+        if len(nodes) > 1:
+            return set()
+        if not nodes:
+            paths = {use.name for use in group if use.is_on_each_node}
+            siblings = (use for use in (self._search.uses if paths else ()) if use.name in paths)
+            pins = (use.pin or self._result.pins.get(use.key) for use in siblings)
+            nodes = snapshot.nodes.keys() - {pin.node_id for pin in pins if pin}
+        specs = {use.mount.service: use.mount.record.spec for use in group}.values()
+        registered = nodes & snapshot.nodes.keys()
+        return {node for node in registered if all(self._is_eligible(s, node) for s in specs)}
+
+    def _is_eligible(self, spec: ServiceSpec, node_id: NodeId) -> bool:
+        record, inventory = self._snapshot.nodes[node_id], self._inventories.get(node_id)
+        if inventory is None or inventory.info is None:
+            return may_be_eligible(spec, record)
+        return not ineligibility_reason(spec, record, inventory.info, has_task=False)
+
+    def _is_local(self, use: DataUse) -> bool:
+        is_remote = any(entry.is_remote for entry in self._entries.get(use.name, {}).values())
+        return not is_remote and not (use.pin and use.pin.export)
+
+    def _is_database(self, use: DataUse) -> bool:
+        has_files = any(entry.database for entry in self._list_copies(use.name).values())
+        return use.mount.is_written and (has_files or is_database_mount(use.mount))
+
+    def _weigh(self, use: DataUse) -> tuple[bool, bool, bool]:
+        return bool(self._list_copies(use.name)), self._is_database(use), use.mount.is_written
+
+    def _list_copies(self, name: str) -> dict[NodeId, DataEntry]:
+        entries = self._entries.get(name, {})
+        return {node_id: entry for node_id, entry in entries.items() if entry.has_content}
+
+    def _list_best_copies(self, use: DataUse, allowed: Collection[NodeId]) -> _Copies:
+        """Return the copies that a service might be meant to use."""
+        snapshot, pins = self._snapshot, self._pins_of_others.get(use.key.volume, ())
+        entries = {n: e for n, e in self._entries.get(use.name, {}).items() if n in allowed}
+        copies = {node_id: entry for node_id, entry in entries.items() if entry.has_content}
+        current = {pin.node_id for pin in pins} & copies.keys()
+        for node_id in copies.keys() - current if current else ():
+            if use.is_on_each_node or any(stale_copy_on(snapshot, pin, node_id) for pin in pins):
+                del copies[node_id]
+        if copies and use.mount.is_written:
+            return {node_id: entry for node_id, entry in copies.items() if entry.database} or copies
+        # Nothing is lost without these, so they keep no service waiting for a drained node.
+        return {
+            node_id: entry
+            for node_id, entry in (copies or (entries if use.is_external else {})).items()
+            if snapshot.nodes[node_id].availability is Availability.ACTIVE
+        }
+
+    def _needs_choice(self, use: DataUse, copies: _Copies, nodes: Collection[NodeId]) -> bool:
+        """Return whether one of several copies must be chosen here, instead of by placement."""
+        is_on_all = all(node_id in copies or self._find_problem(node_id) for node_id in nodes)
+        if use.is_external:
+            is_single = use.mount.record.spec.mode.replicas == 1
+            return is_single and (self._is_database(use) or not is_on_all)
+        return use.mount.is_written and not (is_on_all and use.name.startswith("/"))
+
+    def _check_unambiguous(
+        self, use: DataUse, copies: _Copies, allowed: Collection[NodeId], nodes: Collection[NodeId]
+    ) -> None:
+        copies = {node_id: entry for node_id, entry in copies.items() if entry.has_content}
+        service, label = use.mount.service.service, _label(use.name)
+        unasked = [
+            pin
+            for pin in self._pins_of_others.get(use.key.volume, ())
+            if pin.node_id in allowed
+            and pin.node_id not in copies
+            and self._find_problem(pin.node_id)
+        ]
+        hint = f"choose the node of {service} with {_CONSTRAINT}"
+        if len(copies) > 1:
+            message = f"{label} has a database on several nodes: {self._describe(copies)}"
+        elif copies and copies.keys().isdisjoint(nodes):
+            message = f"{label} has a database on {self._describe(copies)}, but other data that "
+            message += f"{service} needs is on another node"
+        elif unasked:
+            node_id = unasked[0].node_id
+            message = f"{label} was last used on {self._snapshot.nodes[node_id].name}, which "
+            message += f"cannot be checked: {self._find_problem(node_id)}"
+            hint = f"try again when it responds, or {hint}"
+        else:
+            return
+        raise FailedPrecondition(message, hint=hint, context={"field": f"services.{service}"})
+
+    def _find_problem(self, node_id: NodeId) -> str:
+        inventory = self._inventories.get(node_id)
+        return "it was not asked" if inventory is None else inventory.problem
+
+    def _list_unasked_nodes(self) -> Iterator[str]:
+        names_by_problem: dict[str, list[str]] = {}
+        for node_id, record in self._snapshot.nodes.items() if self._unfound else ():
+            if problem := self._find_problem(node_id):
+                names_by_problem.setdefault(problem, []).append(record.name)
+        data = format_names([_label(name) for name in sorted(self._unfound)])
+        for problem, names in sorted(names_by_problem.items())[:_COPIES_SHOWN_MAX]:
+            yield (
+                f"{data} may start empty: {format_names(sorted(names))} could not be checked for "
+                f"existing data ({problem})"
+            )
+
+    def _list_compose_leftovers(self, record: ServiceRecord) -> Iterator[str]:
+        """Yield a warning for the data of a service's Compose container that it does not mount."""
+        service, mounts = record.spec.name, list_data_mounts(self._snapshot, record)
+        mounted = {posixpath.normpath(mount.expand(1)) for mount in mounts}
+        filled = {
+            posixpath.normpath(mount.mount.target)
+            for mount in mounts
+            if self._list_copies(mount.expand(1))
+        }
+        for name in sorted(self._entries.keys() - mounted):
+            for node_id, entry in self._list_copies(name).items():
+                for writer in entry.writers:
+                    is_same = (writer.project, writer.service) == (record.project, service)
+                    # Other files of a host may have become configs.
+                    is_data = (
+                        entry.database
+                        or not name.startswith("/")
+                        or any(mount.mount.target == writer.target for mount in mounts)
+                    )
+                    if is_same and is_data and writer.target not in filled:
+                        fix = "that path" if name.startswith("/") else "a volume with that `name:`"
+                        yield (
+                            f"{service} starts empty at {writer.target}: container "
+                            f"{writer.container} has that data in {_label(name)} on "
+                            f"{self._describe({node_id: entry})}. To keep it, mount {fix}"
+                        )
+
+    def _describe(self, copies: _Copies) -> str:
+        texts = sorted(
+            self._snapshot.nodes[node_id].name + _describe_contents(entry)
+            for node_id, entry in copies.items()
+        )
+        more = len(texts) - _COPIES_SHOWN_MAX
+        return ", ".join(texts[:_COPIES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _group_by_node(uses: Sequence[DataUse]) -> list[list[DataUse]]:
+    """Return the uses in groups that must be on one node."""
+    parents: dict[object, object] = {}
+
+    def find_root(item: object) -> object:
+        while (parent := parents.setdefault(item, item)) != item:
+            parents[item] = parents[parent]
+            item = parent
+        return item
+
+    sharing = {use.mount.service for use in uses if not use.slot}
+    for use in uses:
+        tasks = (use.mount.service, 0 if use.mount.service in sharing else use.slot)
+        parents[find_root(tasks)] = find_root(use.key)
+    groups: dict[object, list[DataUse]] = {}
+    for use in uses:
+        groups.setdefault(find_root(use.key), []).append(use)
+    return list(groups.values())
+
+
+def _list_rival_servers(use: DataUse, entry: DataEntry, node: str) -> Iterator[FailedPrecondition]:
+    """Yield the containers that the node is certain to wait for; only it knows the image."""
+    spec = use.mount.record.spec
+    container = spec.task.container
+    is_server = identify_server(container) == "database" and is_database_mount(use.mount)
+    directory = locate_database(container, use.mount.mount)
+    running = [writer for writer in entry.writers if writer.is_running]
+    for writer in [writer for writer in running if writer.server_directory] or running:
+        is_predecessor = (writer.project, writer.service) == (use.key.project, spec.name)
+        if (is_predecessor and spec.mode.kind not in JOB_KINDS) or (
+            is_server and writer.server_directory == directory
+        ):
+            yield FailedPrecondition(
+                f"container {writer.container} on {node} uses the database in {_label(use.name)}, "
+                f"and {spec.name} would corrupt it as a second server",
+                hint=f"remove that container first: `docker compose down` without --volumes, or "
+                f"`docker stop {writer.container}` and `docker rm {writer.container}`",
+                context={"field": f"services.{spec.name}"},
+            )
+
+
+def _label(name: str) -> str:
+    return name if name.startswith("/") else f"volume {name}"
+
+
+def _describe_contents(entry: DataEntry) -> str:
+    if not 0 < entry.modified_unix_s < 2**33:
+        return ""
+    size = f"{'at least ' * entry.is_partial}{format_bytes(entry.size_bytes)}"
+    modified = f"modified {datetime.fromtimestamp(entry.modified_unix_s, UTC):%Y-%m-%d %H:%M} UTC"
+    return f" ({', '.join(filter(None, (entry.database, size, modified)))})"
