@@ -211,14 +211,15 @@ class HostMonitor:
                 used[slot] = now if other is None else now.plus(other)  # an update may run two
         self._last_reading_by_task = readings
         self._task_usages = tuple(usages)
-        assert self._host_reading is not None
-        reserve = compute_system_reserve(self._host_reading, *self._reserve)
-        kills = await self._memory_kills.list_recent(containers)
-        self._usage = self._pressure.update(
-            self._host_usage, self._host_reading, reserve, usages, kills
-        )
+        await self._measure_pressure(containers)
         host_sample = UsageSample(self._usage.cpu_millis, self._usage.memory_bytes)
         self.usage_recorder.record_sample(at_s, host_sample, used)
+
+    async def _measure_pressure(self, containers: Mapping[TaskId, str]) -> None:
+        kills = await self._memory_kills.list_recent(containers)
+        if (host := self._host_reading) is not None:
+            reserve, tasks = compute_system_reserve(host, *self._reserve), self._task_usages
+            self._usage = self._pressure.update(self._host_usage, host, reserve, tasks, kills)
 
     async def _measure_ports(self, now_s: float) -> None:
         """Read the listening ports of the containers that are due."""

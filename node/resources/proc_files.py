@@ -217,7 +217,7 @@ def _compute_cache_bytes(stat: bytes, working_set_bytes: int, *, is_v2: bool) ->
         )
         return min(cache_bytes, working_set_bytes)
     needed_bytes = sum(_parse_counter(stat, key) for key in (b"total_rss", b"total_shmem"))
-    return max(0, working_set_bytes - needed_bytes)
+    return max(0, working_set_bytes - needed_bytes) if needed_bytes else 0
 
 
 def read_container_counters(group: CgroupFiles) -> ContainerCounters | None:

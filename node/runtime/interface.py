@@ -105,6 +105,7 @@ class ContainerRequest:
         is_job: Its output may be its result, so its log is rotated much later by default.
         is_attached: Its standard input ends with that of its first attachment.
         reserved_memory_bytes: Memory that the kernel reclaims last; 0: none.
+        default_oom_score: Its `oom_score_adj`, unless the spec has one.
     """
 
     name: str
@@ -120,6 +121,7 @@ class ContainerRequest:
     is_job: bool = False
     is_attached: bool = False
     reserved_memory_bytes: int = 0
+    default_oom_score: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -205,6 +205,9 @@ def _of_container(host: Host, file: File, service: File, inspected: Json) -> Ite
     for key, (read, as_told, default) in _TOLD.items():
         wanted = as_told(service[key]) if key in service else default
         wanted = wanted(host) if callable(wanted) else wanted
+        if key == "oom_score_adj" and key not in service:  # that of a new container
+            has_data = any(text.count(":") == 1 for text in service.get("volumes") or ())
+            wanted = 600 if has_data else 950
         if (found := read(inspected)) != wanted and (found or wanted):
             yield f"{key} is {found!r}"
     config = inspected["Config"]

@@ -191,7 +191,6 @@ def build_container_request(
     # Programs ask Docker for their own container by their host name: it stays the engine's, the id.
     keeps_id = reaches_docker(template.container)
     hostname = f"{dns_label(slot.service)}-{slot.slot}"[-63:].lstrip("-")
-    oom_score = choose_oom_score(work.spec_entry, is_new=True)
     return ContainerRequest(
         name=format_container_name(work),
         identity=work.identity,
@@ -199,7 +198,7 @@ def build_container_request(
             template.container,
             mounts=mounts,
             security=security,
-            limits=replace(_apply_default_limits(work.spec_entry), oom_score_adj=oom_score),
+            limits=_apply_default_limits(work.spec_entry),
             labels=string_map(_build_swarm_labels(work) | dict(template.container.labels)),
         ),
         network=network,
@@ -212,6 +211,7 @@ def build_container_request(
         is_job=work.spec_entry.is_job,
         is_attached=work.spec_entry.is_attached,
         reserved_memory_bytes=template.reservations.memory_bytes,
+        default_oom_score=choose_oom_score(work.spec_entry, is_new=True),
     )
 
 

@@ -18,11 +18,10 @@ _STATELESS_SCORE: Final = 650
 _NEW_SCORE: Final = 300  # added at first: a failover that does not fit spares what already runs
 
 
-def choose_oom_score(entry: TaskSpecEntry, *, is_new: bool) -> int | None:
-    """Return a container's `oom_score_adj`; None: Docker's default, which is the lowest here."""
+def choose_oom_score(entry: TaskSpecEntry, *, is_new: bool) -> int:
+    """Return a container's `oom_score_adj`; 0 also if its service sets its own."""
     container = entry.template.container
-    if container.limits.oom_score_adj is not None:
-        return container.limits.oom_score_adj
-    if entry.service == PROXY or (has_database_files(container) and not entry.is_job):
-        return None
+    is_essential = entry.service == PROXY or (has_database_files(container) and not entry.is_job)
+    if is_essential or container.limits.oom_score_adj is not None:
+        return 0
     return (_DATA_SCORE if has_data(container) else _STATELESS_SCORE) + _NEW_SCORE * is_new

@@ -42,11 +42,11 @@ async def _settle_scores(node: Node) -> None:
             settled.add(state.container_id)
             entry = assigned.get_spec_entry(task)
             first, lasting = (choose_oom_score(entry, is_new=new) for new in (True, False))
-            if lasting is not None and lasting != first:
+            if lasting:
                 await asyncio.to_thread(replace_scores, cgroup.memory.parent, {0, first}, lasting)
 
 
-def replace_scores(cgroup: Path, old: Container[int | None], new: int) -> None:
+def replace_scores(cgroup: Path, old: Container[int], new: int) -> None:
     """Set the score of a cgroup's processes, unless they have chosen their own. Blocks."""
     with contextlib.suppress(OSError):  # the container has ended
         for pid in (cgroup / "cgroup.procs").read_text("ascii").split():

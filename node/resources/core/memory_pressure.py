@@ -67,7 +67,7 @@ class PressureTracker:
         if self._last_at_s is not None:
             weight = min(1.0, (host.at_s - self._last_at_s) / _CPU_AVERAGE_S)
             self._other_cpu_millis += weight * (cpu_millis - self._other_cpu_millis)
-            # A container that starts or stops may be in the host's reading, but not among the tasks.
+            # A container that starts or stops may count for the host, but not yet as a task.
             memory_bytes = min(memory_bytes, before_bytes)
         return (
             _ignore_noise(

@@ -110,6 +110,8 @@ def build_create_body(
         del host["NanoCpus"]  # more than all CPUs: no limit, and the engine would refuse it
     if default_pids and not spec.limits.pids:
         host["PidsLimit"] = default_pids
+    if request.default_oom_score and spec.limits.oom_score_adj is None:
+        host["OomScoreAdj"] = request.default_oom_score
     reserved_bytes = request.reserved_memory_bytes
     if _MEMORY_BYTES_MIN <= reserved_bytes <= (spec.limits.memory_bytes or reserved_bytes):
         host["MemoryReservation"] = reserved_bytes  # the engine refuses other values

@@ -17,7 +17,7 @@ from dray.node.resources.proc_files import CgroupFiles, read_task_counters
 CONTAINER = "c0" * 32
 
 
-class Host:
+class _Host:
     def __init__(self, total=10 * GIB):
         self.tracker, self.total, self.now_s = PressureTracker(), total, 0
 
@@ -35,7 +35,8 @@ class Host:
 
 
 def test_only_sustained_low_memory_is_a_fault_and_it_ends_after_a_minute():
-    host = Host()
+    """A short peak is none, and nothing has to move during the recovery."""
+    host = _Host()
     assert not host.run(10, 100 * MIB).memory_fault
     assert not host.run(5, 5 * GIB).memory_fault
     low = host.run(20, 280 * MIB)
@@ -47,22 +48,26 @@ def test_only_sustained_low_memory_is_a_fault_and_it_ends_after_a_minute():
 
 
 def test_a_large_host_needs_no_tenth_of_its_memory_free():
-    assert not Host(512 * GIB).run(60, 6 * GIB).memory_fault
+    """A tenth of it would be 51 GiB."""
+    assert not _Host(512 * GIB).run(60, 6 * GIB).memory_fault
 
 
 @pytest.mark.parametrize("is_over_limit", [False, True])
 def test_a_kill_is_a_fault_only_if_the_node_was_full(is_over_limit):
-    usage = Host().run(5, 5 * GIB, kills=[MemoryKill("t", GIB, is_over_limit)])
+    """A container over its own limit says nothing about its node."""
+    usage = _Host().run(5, 5 * GIB, kills=[MemoryKill("t", GIB, is_over_limit)])
     assert bool(usage.memory_fault) is not is_over_limit
 
 
 def test_stalls_are_a_fault_only_while_memory_is_scarce():
-    assert not Host().run(60, 5 * GIB, stall=600).memory_fault
-    assert Host().run(60, 1500 * MIB, stall=600).memory_fault
+    """A container at its limit stalls too."""
+    assert not _Host().run(60, 5 * GIB, stall=600).memory_fault
+    assert _Host().run(60, 1500 * MIB, stall=600).memory_fault
 
 
 def test_other_programs_count_beyond_the_reserve_and_without_noise():
-    host, tasks = Host(), [TaskUsage("t", memory_bytes=5 * GIB, cache_bytes=3 * GIB)]
+    """Small changes and single readings are not reported."""
+    host, tasks = _Host(), [TaskUsage("t", memory_bytes=5 * GIB, cache_bytes=3 * GIB)]
     assert host.run(10, 4 * GIB, tasks=tasks).other_memory_bytes == 3 * GIB
     assert host.run(10, 4 * GIB + 20 * MIB, tasks=tasks).other_memory_bytes == 3 * GIB
     assert host.run(5, 4 * GIB).other_memory_bytes == 3 * GIB  # the task is not measured once
@@ -77,6 +82,7 @@ def test_other_programs_count_beyond_the_reserve_and_without_noise():
     ],
 )
 def test_the_page_cache_is_reported_apart(tmp_path, is_v2, stat):
+    """Shared memory is needed; cached files are not."""
     for name, text in (("cpu", "0"), ("memory", "1000"), ("stat", stat)):
         (tmp_path / name).write_text(text)
     paths = (tmp_path / name for name in ("cpu", "memory", "stat", "pids", "io"))
@@ -90,6 +96,7 @@ def test_the_page_cache_is_reported_apart(tmp_path, is_v2, stat):
     [("global_oom", False), ("oom_memcg=/docker", False), ("oom_memcg={}", True)],
 )
 def test_the_kernel_log_tells_a_limit_from_a_full_node(cgroup, full, is_over_limit):
+    """With both cgroup drivers; kills outside containers are ignored."""
     head = f"oom-kill:constraint=X,nodemask=(null),cpuset={CONTAINER},mems_allowed=0"
     sizes = "total-vm:9000kB, anon-rss:2000kB, file-rss:4kB, shmem-rss:48kB, UID:0"
     records = [
@@ -102,7 +109,8 @@ def test_the_kernel_log_tells_a_limit_from_a_full_node(cgroup, full, is_over_lim
 
 
 async def test_a_logged_kill_overrides_the_presumed_one_and_expires():
-    clock, logged = Host(), [[KernelKill(1, CONTAINER, False, MIB), KernelKill(2, "other", False)]]
+    """A container with a limit can be the victim of a full node."""
+    clock, logged = _Host(), [[KernelKill(1, CONTAINER, False, MIB), KernelKill(2, "other", False)]]
     kills = MemoryKills(clock, lambda: logged.pop() if logged else [])
     assert await kills.list_recent({}) == []
     kill = await kills.explain_exit("t", CONTAINER, MemoryKill("t", 0, is_over_limit=True))
