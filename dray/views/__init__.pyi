@@ -123,6 +123,7 @@ from .projects import Project as Project
 from .projects import PromoteServiceResponse as PromoteServiceResponse
 from .projects import RefusalCount as RefusalCount
 from .projects import RemoveProjectResponse as RemoveProjectResponse
+from .projects import ResourceEstimate as ResourceEstimate
 from .projects import RestartServicesResponse as RestartServicesResponse
 from .projects import RevertProjectResponse as RevertProjectResponse
 from .projects import RevertServiceResponse as RevertServiceResponse

@@ -49,6 +49,9 @@ class ExplainServiceResponse:
             elected.
         job: Its runs. None: it is not a job and has no manual runs.
         replaced: The tasks that this leader has stopped last, with the reasons; newest first.
+        placements: Why its tasks are on their nodes, one sentence each; at most 10.
+        resource_advice: The reservations and limits that are far from the measured need, one
+            sentence each.
     """
 
     header: ResponseHeader = NO_HEADER
@@ -58,3 +61,5 @@ class ExplainServiceResponse:
     scaling: ServiceScaling | None = None
     job: Job | None = None
     replaced: tuple[Task, ...] = ()
+    placements: tuple[str, ...] = ()
+    resource_advice: tuple[str, ...] = ()

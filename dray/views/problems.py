@@ -28,8 +28,8 @@ class Problem:
 
     Attributes:
         kind: One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-            database, route, replication, volume, quorum, cluster, alerts, zone-down and sync. Later
-            releases may add more.
+            database, route, replication, volume, quorum, cluster, alerts, zone-down, sync and
+            memory. Later releases may add more.
         subject: What has it, such as "shop/web" or "host1".
         project: The project that it concerns; empty: the cluster.
         service: The service that it concerns; empty: none.

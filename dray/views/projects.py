@@ -29,6 +29,7 @@ __all__ = [
     "PromoteServiceResponse",
     "RefusalCount",
     "RemoveProjectResponse",
+    "ResourceEstimate",
     "RestartServicesResponse",
     "RevertProjectResponse",
     "RevertServiceResponse",
@@ -370,6 +371,23 @@ class Rollout:
 
 
 @dataclass(frozen=True, slots=True)
+class ResourceEstimate:
+    """What placement counts for one task of a service: its reservation, or else its measured peak
+    with a margin, or else a guess.
+
+    Attributes:
+        cpu_millis: Thousandths of a CPU.
+        memory_bytes: Memory.
+        peak_memory_bytes: The measured peak of memory, without the page cache; 0: it has not been
+            measured yet.
+    """
+
+    cpu_millis: int = 0
+    memory_bytes: int = 0
+    peak_memory_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class Service:
     """A service's desired state and status.
 
@@ -390,6 +408,7 @@ class Service:
             its routes are rejected, or a dependency has ended for good. Empty: waiting may help.
         unpublished_nodes: Ready nodes that refuse one of its ports in ingress mode, or have not
             confirmed them.
+        estimate: What one task needs; None: the scheduler is older.
     """
 
     record: ServiceRecord
@@ -402,6 +421,7 @@ class Service:
     failed: int = 0
     blocked_reason: str = ""
     unpublished_nodes: int = 0
+    estimate: ResourceEstimate | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -2198,6 +2198,38 @@ class GetServiceResponse(_message.Message):
 Global___GetServiceResponse: _TypeAlias = GetServiceResponse  # noqa: Y015
 
 @_typing.final
+class ResourceEstimate(_message.Message):
+    """What placement counts for one task of a service: its reservation, or else its measured peak with
+    a margin, or else a guess.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CPU_MILLIS_FIELD_NUMBER: _builtins.int
+    MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    PEAK_MEMORY_BYTES_FIELD_NUMBER: _builtins.int
+    cpu_millis: _builtins.int
+    """Thousandths of a CPU."""
+    memory_bytes: _builtins.int
+    """Memory."""
+    peak_memory_bytes: _builtins.int
+    """The measured peak of memory, without the page cache; 0: it has not been measured yet."""
+    def __init__(
+        self,
+        *,
+        cpu_millis: _builtins.int = ...,
+        memory_bytes: _builtins.int = ...,
+        peak_memory_bytes: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cpu_millis", b"cpu_millis", "memory_bytes", b"memory_bytes", "peak_memory_bytes", b"peak_memory_bytes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResourceEstimate: _TypeAlias = ResourceEstimate  # noqa: Y015
+
+@_typing.final
 class Service(_message.Message):
     """A service's desired state and status.
     python: required=record
@@ -2215,6 +2247,7 @@ class Service(_message.Message):
     FAILED_FIELD_NUMBER: _builtins.int
     BLOCKED_REASON_FIELD_NUMBER: _builtins.int
     UNPUBLISHED_NODES_FIELD_NUMBER: _builtins.int
+    ESTIMATE_FIELD_NUMBER: _builtins.int
     desired: _builtins.int
     """Slots asked for; of a global service, nodes that fit."""
     is_converged: _builtins.bool
@@ -2250,6 +2283,10 @@ class Service(_message.Message):
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Why slots are not as asked for, most frequent first, then what images they wait for; at most 10."""
 
+    @_builtins.property
+    def estimate(self) -> Global___ResourceEstimate:
+        """What one task needs; absent: the scheduler is older."""
+
     def __init__(
         self,
         *,
@@ -2263,10 +2300,11 @@ class Service(_message.Message):
         failed: _builtins.int = ...,
         blocked_reason: _builtins.str = ...,
         unpublished_nodes: _builtins.int = ...,
+        estimate: Global___ResourceEstimate | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["record", b"record", "rollout", b"rollout"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["estimate", b"estimate", "record", b"record", "rollout", b"rollout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_reason", b"blocked_reason", "desired", b"desired", "failed", b"failed", "is_converged", b"is_converged", "problems", b"problems", "record", b"record", "rollout", b"rollout", "slots", b"slots", "unpublished_nodes", b"unpublished_nodes", "watched_until_unix_s", b"watched_until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_reason", b"blocked_reason", "desired", b"desired", "estimate", b"estimate", "failed", b"failed", "is_converged", b"is_converged", "problems", b"problems", "record", b"record", "rollout", b"rollout", "slots", b"slots", "unpublished_nodes", b"unpublished_nodes", "watched_until_unix_s", b"watched_until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -4069,6 +4107,8 @@ class ExplainServiceResponse(_message.Message):
     SCALING_FIELD_NUMBER: _builtins.int
     JOB_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
+    PLACEMENTS_FIELD_NUMBER: _builtins.int
+    RESOURCE_ADVICE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -4097,6 +4137,14 @@ class ExplainServiceResponse(_message.Message):
     def replaced(self) -> _containers.RepeatedCompositeFieldContainer[Global___Task]:
         """The tasks that this leader has stopped last, with the reasons; newest first."""
 
+    @_builtins.property
+    def placements(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Why its tasks are on their nodes, one sentence each; at most 10."""
+
+    @_builtins.property
+    def resource_advice(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The reservations and limits that are far from the measured need, one sentence each."""
+
     def __init__(
         self,
         *,
@@ -4107,10 +4155,12 @@ class ExplainServiceResponse(_message.Message):
         scaling: Global___ServiceScaling | None = ...,
         job: Global___Job | None = ...,
         replaced: _abc.Iterable[Global___Task] | None = ...,
+        placements: _abc.Iterable[_builtins.str] | None = ...,
+        resource_advice: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "job", b"job", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "job", b"job", "pending", b"pending", "replaced", b"replaced", "restarting", b"restarting", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "job", b"job", "pending", b"pending", "placements", b"placements", "replaced", b"replaced", "resource_advice", b"resource_advice", "restarting", b"restarting", "scaling", b"scaling", "service", b"service"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -11080,8 +11130,8 @@ class Problem(_message.Message):
     IS_SILENCED_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
     """One of replicas, crash-loop, rollout, job, node-down, node, disk, certificate, backup,
-    database, route, replication, volume, quorum, cluster, alerts, zone-down and sync. Later
-    releases may add more.
+    database, route, replication, volume, quorum, cluster, alerts, zone-down, sync and memory.
+    Later releases may add more.
     """
     subject: _builtins.str
     """What has it, such as "shop/web" or "host1"."""
