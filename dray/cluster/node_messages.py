@@ -320,6 +320,8 @@ class NodeVolume:
             none has.
         is_dispensable: Of an anonymous volume: it has no files, or its slot now runs without it.
             False: it may have data.
+        is_unreadable: Its files are in a storage pool that is missing, cannot be mounted, or lacks
+            them.
     """
 
     project: str
@@ -329,6 +331,7 @@ class NodeVolume:
     created_unix_s: float = 0.0
     used_unix_s: float = 0.0
     is_dispensable: bool = False
+    is_unreadable: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -194,10 +194,12 @@ class RemoveNodeResponse:
     Attributes:
         header: The response header.
         moved: Slots that are planned elsewhere.
+        is_data_checked: False: the scheduler is of an earlier release, which ignores `keep_data`.
     """
 
     header: ResponseHeader = NO_HEADER
     moved: tuple[SlotKey, ...] = ()
+    is_data_checked: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -5074,12 +5074,18 @@ class RemoveNodeRequest(_message.Message):
     WRITE_FIELD_NUMBER: _builtins.int
     NODE_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
+    KEEP_DATA_FIELD_NUMBER: _builtins.int
+    ASSUME_DRAIN_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """Its name or id."""
     force: _builtins.bool
     """Also when it is ready or still has tasks: its slots are planned elsewhere, data of its
     volumes is lost.
     """
+    keep_data: _builtins.bool
+    """Despite `force`, refuse if the cluster would lose data."""
+    assume_drain: _builtins.bool
+    """Only in a dry run: the node is yet to be drained, so volumes that a drain moves do not count."""
     @_builtins.property
     def header(self) -> _types_pb2.RequestHeader:
         """Who asks."""
@@ -5095,10 +5101,12 @@ class RemoveNodeRequest(_message.Message):
         write: _types_pb2.WriteOptions | None = ...,
         node: _builtins.str = ...,
         force: _builtins.bool = ...,
+        keep_data: _builtins.bool = ...,
+        assume_drain: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "write", b"write"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["force", b"force", "header", b"header", "node", b"node", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assume_drain", b"assume_drain", "force", b"force", "header", b"header", "keep_data", b"keep_data", "node", b"node", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -5112,6 +5120,9 @@ class RemoveNodeResponse(_message.Message):
 
     HEADER_FIELD_NUMBER: _builtins.int
     MOVED_FIELD_NUMBER: _builtins.int
+    IS_DATA_CHECKED_FIELD_NUMBER: _builtins.int
+    is_data_checked: _builtins.bool
+    """False: the scheduler is of an earlier release, which ignores `keep_data`."""
     @_builtins.property
     def header(self) -> _types_pb2.ResponseHeader:
         """The response header."""
@@ -5125,10 +5136,11 @@ class RemoveNodeResponse(_message.Message):
         *,
         header: _types_pb2.ResponseHeader | None = ...,
         moved: _abc.Iterable[_state_pb2.SlotKey] | None = ...,
+        is_data_checked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "moved", b"moved"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_data_checked", b"is_data_checked", "moved", b"moved"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

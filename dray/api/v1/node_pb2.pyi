@@ -1108,6 +1108,7 @@ class NodeVolume(_message.Message):
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     USED_UNIX_S_FIELD_NUMBER: _builtins.int
     IS_DISPENSABLE_FIELD_NUMBER: _builtins.int
+    IS_UNREADABLE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     key: _builtins.str
@@ -1122,6 +1123,8 @@ class NodeVolume(_message.Message):
     """Of an anonymous volume: when a container with it last started or exited; 0: none has."""
     is_dispensable: _builtins.bool
     """Of an anonymous volume: it has no files, or its slot now runs without it. False: it may have data."""
+    is_unreadable: _builtins.bool
+    """Its files are in a storage pool that is missing, cannot be mounted, or lacks them."""
     def __init__(
         self,
         *,
@@ -1132,10 +1135,11 @@ class NodeVolume(_message.Message):
         created_unix_s: _builtins.float = ...,
         used_unix_s: _builtins.float = ...,
         is_dispensable: _builtins.bool = ...,
+        is_unreadable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "is_dispensable", b"is_dispensable", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "is_dispensable", b"is_dispensable", "is_unreadable", b"is_unreadable", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

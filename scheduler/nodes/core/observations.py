@@ -170,6 +170,7 @@ class _NodeState:
                     name: (volume.project, volume.key) for name, volume in self.volumes.items()
                 },
                 has_reported_all_volumes=self.has_all_volumes,
+                unreadable_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unreadable),
                 kept_volumes=self.kept_volumes,
                 routes=self.routes,
                 ingress_error=self.ingress_error,

@@ -66,6 +66,7 @@ class NodeObservation:
         ingress_error: Why its proxy rejects newer routes; empty: it rejects none.
         service_ports: The ports in its table; None: it does not report them.
         busy_ports: Ports that a service wants, and another program keeps holding.
+        unreadable_volumes: Those of `volumes` whose files its storage pool cannot provide.
     """
 
     condition: NodeCondition
@@ -95,6 +96,7 @@ class NodeObservation:
     ingress_error: str = ""
     service_ports: Mapping[ServiceKey, ServicePorts] | None = None
     busy_ports: tuple[str, ...] = ()
+    unreadable_volumes: frozenset[str] = frozenset()
 
 
 class ImageCheck(NamedTuple):
