@@ -41,7 +41,7 @@ from dray.model import (
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.views.images import ImageFetch, ImageIdentity, ImageLookup, ImageQuery
 from dray.views.nodes import Orphan
-from dray.views.storage import DataQuery, StorageQuery, StorageRemoval
+from dray.views.storage import DataQuery, SecondServer, StorageQuery, StorageRemoval
 from dray.views.streams import CopyOptions, DnsQuery, ExecStart, LogQuery, PortTarget
 from dray.views.usage import UsageQuery
 
@@ -320,6 +320,8 @@ class NodeVolume:
             none has.
         is_dispensable: Of an anonymous volume: it has no files, or its slot now runs without it.
             False: it may have data.
+        has_database: Of an anonymous volume that is not dispensable: it has the files of a
+            database.
         is_unreadable: Its files are in a storage pool that is missing, cannot be mounted, or lacks
             them.
     """
@@ -331,6 +333,7 @@ class NodeVolume:
     created_unix_s: float = 0.0
     used_unix_s: float = 0.0
     is_dispensable: bool = False
+    has_database: bool = False
     is_unreadable: bool = False
 
 
@@ -343,11 +346,13 @@ class VolumeReport:
             report.
         volumes: The volumes, at most 10,000.
         gone: Names of Docker volumes that are gone.
+        second_servers: All tasks that run beside another server on their database, at most 100.
     """
 
     is_complete: bool
     volumes: tuple[NodeVolume, ...] = ()
     gone: tuple[str, ...] = ()
+    second_servers: tuple[SecondServer, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

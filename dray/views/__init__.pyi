@@ -170,6 +170,7 @@ from .storage import ListStorageResponse as ListStorageResponse
 from .storage import MoveVolumeResponse as MoveVolumeResponse
 from .storage import RecoverVolumeResponse as RecoverVolumeResponse
 from .storage import RemoveStorageResponse as RemoveStorageResponse
+from .storage import SecondServer as SecondServer
 from .storage import StorageAnswer as StorageAnswer
 from .storage import StorageQuery as StorageQuery
 from .storage import StorageRemoval as StorageRemoval

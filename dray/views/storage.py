@@ -18,6 +18,7 @@ __all__ = [
     "MoveVolumeResponse",
     "RecoverVolumeResponse",
     "RemoveStorageResponse",
+    "SecondServer",
     "StorageAnswer",
     "StorageQuery",
     "StorageRemoval",
@@ -220,6 +221,21 @@ class DataInventory:
     node: str = ""
     problem: str = ""
     info: NodeInfo | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class SecondServer:
+    """A task whose database another running container uses as a server too.
+
+    Attributes:
+        project: The task's project.
+        service: Its service.
+        message: Which container and which data, as far as the project's users may know.
+    """
+
+    project: str = ""
+    service: str = ""
+    message: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1032,6 +1032,7 @@ class VolumeReport(_message.Message):
     IS_COMPLETE_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     GONE_FIELD_NUMBER: _builtins.int
+    SECOND_SERVERS_FIELD_NUMBER: _builtins.int
     is_complete: _builtins.bool
     """The list is complete; else it holds volumes that were made since the last report."""
     @_builtins.property
@@ -1042,16 +1043,21 @@ class VolumeReport(_message.Message):
     def gone(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Names of Docker volumes that are gone."""
 
+    @_builtins.property
+    def second_servers(self) -> _containers.RepeatedCompositeFieldContainer[Global___SecondServer]:
+        """All tasks that run beside another server on their database, at most 100."""
+
     def __init__(
         self,
         *,
         is_complete: _builtins.bool = ...,
         volumes: _abc.Iterable[Global___NodeVolume] | None = ...,
         gone: _abc.Iterable[_builtins.str] | None = ...,
+        second_servers: _abc.Iterable[Global___SecondServer] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gone", b"gone", "is_complete", b"is_complete", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gone", b"gone", "is_complete", b"is_complete", "second_servers", b"second_servers", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1108,6 +1114,7 @@ class NodeVolume(_message.Message):
     CREATED_UNIX_S_FIELD_NUMBER: _builtins.int
     USED_UNIX_S_FIELD_NUMBER: _builtins.int
     IS_DISPENSABLE_FIELD_NUMBER: _builtins.int
+    HAS_DATABASE_FIELD_NUMBER: _builtins.int
     IS_UNREADABLE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
@@ -1123,6 +1130,8 @@ class NodeVolume(_message.Message):
     """Of an anonymous volume: when a container with it last started or exited; 0: none has."""
     is_dispensable: _builtins.bool
     """Of an anonymous volume: it has no files, or its slot now runs without it. False: it may have data."""
+    has_database: _builtins.bool
+    """Of an anonymous volume that is not dispensable: it has the files of a database."""
     is_unreadable: _builtins.bool
     """Its files are in a storage pool that is missing, cannot be mounted, or lacks them."""
     def __init__(
@@ -1135,11 +1144,12 @@ class NodeVolume(_message.Message):
         created_unix_s: _builtins.float = ...,
         used_unix_s: _builtins.float = ...,
         is_dispensable: _builtins.bool = ...,
+        has_database: _builtins.bool = ...,
         is_unreadable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "is_dispensable", b"is_dispensable", "is_unreadable", b"is_unreadable", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "has_database", b"has_database", "is_dispensable", b"is_dispensable", "is_unreadable", b"is_unreadable", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3552,6 +3562,36 @@ class DataWriter(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___DataWriter: _TypeAlias = DataWriter  # noqa: Y015
+
+@_typing.final
+class SecondServer(_message.Message):
+    """A task whose database another running container uses as a server too."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    MESSAGE_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """The task's project."""
+    service: _builtins.str
+    """Its service."""
+    message: _builtins.str
+    """Which container and which data, as far as the project's users may know."""
+    def __init__(
+        self,
+        *,
+        project: _builtins.str = ...,
+        service: _builtins.str = ...,
+        message: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["message", b"message", "project", b"project", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SecondServer: _TypeAlias = SecondServer  # noqa: Y015
 
 @_typing.final
 class UsageQuery(_message.Message):

@@ -78,7 +78,7 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 from dray.scheduler.state.core.traffic import TrafficAggregator
 from dray.utils.sharded_map import ShardedMap
-from dray.views import Orphan
+from dray.views import Orphan, SecondServer
 
 WARMUP_ALL_CONNECTED_S: Final = (
     0.5  # earliest verdict of a new leader, if all nodes are accounted for
@@ -131,6 +131,7 @@ class _NodeState:
     orphans: tuple[Orphan, ...] = ()
     volumes: dict[str, NodeVolume] = field(default_factory=dict)
     has_all_volumes: bool = False
+    second_servers: tuple[SecondServer, ...] = ()
     kept_volumes: KeptVolumeReport | None = None
     routes: Mapping[ServiceKey, LoadedRoutes] | None = None
     ingress_error: str = ""
@@ -194,6 +195,12 @@ class _NodeState:
                     for volume in self.volumes.values()
                     if not volume.is_dispensable and (key := parse_anonymous_key(volume.key))
                 ),
+                anonymous_databases=frozenset(
+                    (SlotKey(volume.project, key.service, key.slot), key.container_path)
+                    for volume in self.volumes.values()
+                    if volume.has_database and (key := parse_anonymous_key(volume.key))
+                ),
+                second_servers=self.second_servers,
                 is_host_up=self.host.is_up if self.host else None,
                 host_silent_since_unix_s=self.host_silent_since_unix_s,
             )
@@ -736,14 +743,15 @@ class Observations:
         return has_changed
 
     def _apply_volumes(self, node: _NodeState, message: VolumeReport) -> bool:
-        before = (dict(node.volumes), node.has_all_volumes)
+        before = (dict(node.volumes), node.has_all_volumes, node.second_servers)
+        node.second_servers = message.second_servers
         node.has_all_volumes |= message.is_complete
         if message.is_complete:
             node.volumes = {}
         for name in message.gone:
             node.volumes.pop(name, None)
         node.volumes |= {volume.name: volume for volume in message.volumes}
-        return (node.volumes, node.has_all_volumes) != before
+        return (node.volumes, node.has_all_volumes, node.second_servers) != before
 
     def _forget_reporter(self, reporter: NodeId) -> None:
         for target in [target for target, by in self._findings_by_target.items() if reporter in by]:

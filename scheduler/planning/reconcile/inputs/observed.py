@@ -26,6 +26,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.views import SecondServer
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
 
@@ -58,6 +59,8 @@ class NodeObservation:
         paths: How it reaches the other nodes; None: it has no mesh address.
         cut_off_zone: The zone that it was lost together with; empty: it was not.
         anonymous_data: The slots and container paths of its anonymous volumes that may have data.
+        anonymous_databases: Those of them in which it has seen the files of a database.
+        second_servers: Its tasks that run beside another server on their database.
         is_host_up: While its daemon is gone: whether its kernel responds to a peer, so that its
             containers may run. None: no peer has probed it.
         host_silent_since_unix_s: Since when that kernel has not responded; 0: it does, or unknown.
@@ -96,6 +99,8 @@ class NodeObservation:
     ingress_error: str = ""
     service_ports: Mapping[ServiceKey, ServicePorts] | None = None
     busy_ports: tuple[str, ...] = ()
+    anonymous_databases: frozenset[tuple[SlotKey, str]] = frozenset()
+    second_servers: tuple[SecondServer, ...] = ()
     unreadable_volumes: frozenset[str] = frozenset()
 
 
