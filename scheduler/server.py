@@ -54,6 +54,7 @@ from dray.scheduler.features.risks.feature import RISKS
 from dray.scheduler.features.support.feature import SUPPORT
 from dray.scheduler.features.sync.feature import SYNC
 from dray.scheduler.features.upgrades.feature import UPGRADES
+from dray.scheduler.features.usage.feature import USAGE
 from dray.scheduler.features.volumes.feature import VOLUMES
 from dray.scheduler.features.web.feature import WEB
 from dray.scheduler.leader.election.absent_managers import (
@@ -115,6 +116,7 @@ FEATURES: Final = (
     CONTAINERS,
     AUTOSCALING,
     REBALANCING,
+    USAGE,
     RISKS,
     ALERTS,
     SUPPORT,

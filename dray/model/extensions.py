@@ -36,7 +36,7 @@ class PackingPolicy(enum.Enum):
     """Whether placement fills nodes one after another or uses all of them evenly."""
 
     INHERIT = 1
-    """The project's policy; without one, BINPACK with the replicas of a service apart."""
+    """The project's policy; without one, only reserved tasks are packed, with replicas apart."""
     BINPACK = 2
     SPREAD = 3
 

@@ -372,8 +372,7 @@ class Rollout:
 
 @dataclass(frozen=True, slots=True)
 class ResourceEstimate:
-    """What placement counts for one task of a service: its reservation, or else its measured peak
-    with a margin, or else a guess.
+    """What placement counts for one task: its reservation, its peak with a margin, or a guess.
 
     Attributes:
         cpu_millis: Thousandths of a CPU.

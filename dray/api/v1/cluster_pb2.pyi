@@ -2199,9 +2199,7 @@ Global___GetServiceResponse: _TypeAlias = GetServiceResponse  # noqa: Y015
 
 @_typing.final
 class ResourceEstimate(_message.Message):
-    """What placement counts for one task of a service: its reservation, or else its measured peak with
-    a margin, or else a guess.
-    """
+    """What placement counts for one task: its reservation, its peak with a margin, or a guess."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

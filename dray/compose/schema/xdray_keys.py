@@ -473,8 +473,8 @@ SERVICE_KEYS: Final = (
     KeySpec(
         "policy",
         XDrayValueKind.CHOICE,
-        "Bin-pack nodes one after another, or spread over all. By default nodes are filled, "
-        "with few replicas of a service on each.",
+        "Bin-pack nodes one after another, or spread over all. By default, tasks that "
+        "reserve memory are packed, and others go to the least loaded node.",
         choices=("binpack", "spread"),
     ),
     KeySpec(

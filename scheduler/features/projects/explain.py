@@ -18,6 +18,7 @@ from dray.scheduler.commands.preview import truncate_slots
 from dray.scheduler.features.projects.core.set_notes import list_set_problems
 from dray.scheduler.features.projects.core.volume_notes import list_volume_problems
 from dray.scheduler.features.projects.jobs import job_view
+from dray.scheduler.features.usage.core.explanation import advise_on_resources, explain_nodes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_service
 from dray.scheduler.state.environment import HandlerResult
@@ -76,6 +77,8 @@ class ExplainHandler(Handlers):
             scaling=state.leader_state.scaling.get(key) if state.leader_state else None,
             job=await asyncio.to_thread(job_view, state, key),
             replaced=replaced[:REPLACED_TASKS_MAX],
+            placements=tuple(explain_nodes(state.snapshot, key, tasks)),
+            resource_advice=tuple(advise_on_resources(record.spec, state.snapshot.usage.get(key))),
         )
         problems = "\n".join(service.problems)
         warnings = (

@@ -176,6 +176,9 @@ def _node_with_capacity(
     are_sums_enough = not placement_state.anti_affinity_services and not any(
         _needs_trial_placement(request) for request in asks
     )
+    need = placement_state.request_for(group).need
+    memory_bytes = max(need.memory_bytes, group.colocation_bytes)
+    whole = replace(group, need=need._replace(memory_bytes=memory_bytes))  # room for all of them
     most = max(len(member.slots) for member in members)
     while most and suits.any():
         part = [
@@ -190,7 +193,7 @@ def _node_with_capacity(
             if request.required_host_ports:
                 fits &= host_port_capacity(placement_state, request) >= count
         for _ in range(NODES_TRIED_MAX):
-            node_id = best_node_among(placement_state, group, fits)
+            node_id = best_node_among(placement_state, whole, fits)
             if node_id is None:
                 break
             if are_sums_enough or _all_fit_on_node(placement_state, part, node_id):

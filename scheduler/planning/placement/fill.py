@@ -12,13 +12,16 @@ by the number of replicas that their branch (a zone, a rack, the node itself) ha
 A node's *share* is what a service may lose with it: one replica, or a tenth of them. Most groups
 are placed with no more than that on any node; only what is left then, and groups with preferences
 that outweigh it, have entries beyond the share.
+
+Nodes with room (`columns/room.py`) are tried first. What is left goes to the least loaded of the
+others, and last to nodes under memory pressure.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
@@ -26,7 +29,10 @@ from dray.cluster.node_attributes import NODE_LABELS
 from dray.model import GPU_MILLIS_WHOLE, PackingPolicy
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import UNLIMITED, subtract_demand
-from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
+from dray.scheduler.planning.placement.columns.request import Scoring, TaskGroup, TaskRequest
+from dray.scheduler.planning.placement.columns.room import (
+    RoomRule,
+)
 from dray.scheduler.planning.placement.conditions import (
     AffinityEffect,
     TopologyDomainLimit,
@@ -44,6 +50,7 @@ from dray.scheduler.planning.placement.placement_state import (
     FreeCapacityTable,
     PlacementState,
 )
+from dray.scheduler.planning.placement.result import NodeChoice
 from dray.scheduler.planning.placement.score import free_amounts_for_scoring, quantize_value_loss
 
 SCORING_BATCH_SIZE: Final = 2**14
@@ -58,6 +65,7 @@ EXAMINED_ROWS_GROWTH_FACTOR: Final = 4
 
 _SCORE_BITS_MASK: Final = 2**PRICE_BIT_SHIFT - 1
 _REPLICAS_PER_NODE_DIVISOR: Final = 10
+_LOAD_SCORINGS: Final = frozenset({Scoring.LOAD, Scoring.PRICE_AND_LOAD})
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,10 +94,12 @@ class GroupPlacement:
     Attributes:
         node_rows: Row of each task, in the order of the slots.
         gpu_indices: GPU indices of each task; empty without GPUs.
+        choices: What decided the row of each task.
     """
 
     node_rows: list[int]
     gpu_indices: list[list[int]]
+    choices: list[NodeChoice] = field(default_factory=list)
 
 
 def replicas_per_domain_max(replicas_wanted: int) -> int:
@@ -150,31 +160,73 @@ def place_group(placement_state: PlacementState, group: TaskGroup) -> GroupPlace
     if (
         count == 1
         and affinity is None
+        and not group.stopped_on
         and not request.required_host_ports
         and not request.spec.placement.spread_over
     ):
         row = _choose_single_row(placement_state, group, request, phases[0])
-        if row is not None:
-            return _reserve_for_one_task(placement_state, group, request, row)
-    rows: list[int] = []
-    devices: list[list[int]] = []
-    for phase in phases:
-        while len(rows) < count:
-            rest = (
-                1
-                if affinity is not None and affinity.needs_first_task_placed
-                else count - len(rows)
-            )
-            chosen = _NodeChooser(placement_state, group, request, affinity, phase).choose_rows(
-                rest
-            )
+        if row is not None and placement_state.capacity_table.has_room(request, row):
+            result = _reserve_for_one_task(placement_state, group, request, row)
+            result.choices.append(_name_choice(group, request, RoomRule.CPU_AND_MEMORY))
+            return result
+    result = GroupPlacement([], [])
+    rows, view = result.node_rows, placement_state.view
+    vacated = _count_vacated_places(placement_state, group)
+    exhausted: set[_ReplicaLimits] = set()
+    for phase, rule in _list_passes(phases, group.room_rule, is_guess=request.need.is_guess):
+        while len(rows) < count and phase not in exhausted:
+            is_first = affinity is not None and affinity.needs_first_task_placed
+            chooser = _NodeChooser(placement_state, group, request, affinity, phase, rule, vacated)
+            chosen = chooser.choose_rows(1 if is_first else count - len(rows))
             if not len(chosen):
+                exhausted |= set() if chooser.has_skipped_full_nodes else {phase}
                 break
             done = _reserve_resources(placement_state, group, request, chosen)
+            choices = [_name_choice(group, request, rule)] * len(chosen)
+            for index, row in enumerate(done.node_rows if vacated else ()):
+                if vacated[row] > 0 and request.scoring in _LOAD_SCORINGS:
+                    is_same = view.nodes[row].node_id in group.stopped_on
+                    choices[index] = NodeChoice.PREDECESSOR if is_same else NodeChoice.PREPARED
+                vacated[row] = max(0, vacated[row] - 1)
             rows += done.node_rows
-            devices += done.gpu_indices
+            result.gpu_indices.extend(done.gpu_indices)
+            result.choices.extend(choices)
             affinity = evaluate_affinities(placement_state, group, request)
-    return GroupPlacement(rows, devices)
+    return result
+
+
+@lru_cache(maxsize=4096)
+def _list_passes(
+    phases: tuple[_ReplicaLimits, ...], weakest: RoomRule, *, is_guess: bool
+) -> tuple[tuple[_ReplicaLimits, RoomRule], ...]:
+    """Return the limits and rules to try, in order.
+
+    Replicas share a node rather than run out of memory, but not for a guess or for CPU.
+    """
+    before_sharing = RoomRule.NO_PRESSURE if is_guess else RoomRule.MEMORY
+    passes = [(phase, rule) for phase in phases for rule in RoomRule if rule <= weakest]
+    return tuple(sorted(passes, key=lambda item: max(item[1], before_sharing)))
+
+
+def _count_vacated_places(state: PlacementState, group: TaskGroup) -> Counter[int]:
+    """Return the rows that are ready for the successors of stopped tasks, with their number.
+
+    The stop gate has checked the image on these, so a change of load must not choose another.
+    """
+    rows = state.view.row_by_node_id
+    places = Counter(rows[n] for n in (*group.stopped_on, *group.prepared_nodes) if n in rows)
+    return Counter({row: n for row, n in places.items() if not state.view.is_under_pressure[row]})
+
+
+def _name_choice(group: TaskGroup, request: TaskRequest, rule: RoomRule) -> NodeChoice:
+    if group.pinned_to is not None or request.spec.task.lenders:
+        return NodeChoice.ONLY_NODE
+    if rule > RoomRule.MEMORY:
+        return NodeChoice.NO_ROOM
+    if request.affinities or request.spec.placement.spread_over:
+        return NodeChoice.PREFERENCE
+    is_packed = request.scoring is Scoring.PACK and rule is RoomRule.CPU_AND_MEMORY
+    return NodeChoice.PACKED if is_packed else NodeChoice.LEAST_LOADED
 
 
 def _replica_limit_phases(
@@ -319,9 +371,15 @@ class _NodeChooser:
         request: TaskRequest,
         affinity: AffinityEffect | None,
         phase: _ReplicaLimits,
+        rule: RoomRule,
+        vacated: Mapping[int, int],
     ) -> None:
         self._placement_state = placement_state
-        self._request = request
+        self._request, self._room_rule, self._vacated = request, rule, vacated
+        # Without room, neither packing nor a low price is worth a fuller node.
+        is_strict = rule is RoomRule.CPU_AND_MEMORY
+        self._scored_request = request if is_strict else replace(request, scoring=Scoring.LOAD)
+        self.has_skipped_full_nodes = False
         staying = _staying_replicas(placement_state, group)
         self._replica_rows = np.fromiter(staying.keys(), dtype=np.intp, count=len(staying))
         self._replica_counts = np.fromiter(staying.values(), dtype=np.int64, count=len(staying))
@@ -347,6 +405,30 @@ class _NodeChooser:
         self._group, self._affinity = group, affinity
         self._replica_limits = phase
 
+    def _rank_nodes(self) -> NDArray[np.int64]:
+        state, request = self._placement_state, self._scored_request
+        ranks = state.node_ranks(self._request)
+        if request is not self._request:
+            ranks, rows = ranks.copy(), np.flatnonzero(ranks < INFEASIBLE_RANK)
+            ranks[rows] = state.capacity_table.spread_score(request, rows) << 1
+        if self._vacated and request.scoring in _LOAD_SCORINGS:
+            ranks, stopped_on = ranks.copy(), set(self._group.stopped_on)
+            for row, count in self._vacated.items():
+                if count and ranks[row] < INFEASIBLE_RANK:
+                    ranks[row] = state.view.nodes[row].node_id not in stopped_on
+        return ranks
+
+    def _limit_to_room(self, rows: NDArray[np.intp], most: NDArray[np.int64]) -> NDArray[np.int64]:
+        """Return how many of the tasks that fit on each row have room there."""
+        state = self._placement_state
+        counts = state.capacity_table.count_room(self._request, rows, self._room_rule)
+        if self._vacated:
+            places = np.zeros(len(state.view.nodes), dtype=np.int64)
+            places[list(self._vacated)] = list(self._vacated.values())
+            counts = np.maximum(counts, places[rows])
+        self.has_skipped_full_nodes |= bool((counts < most).any())
+        return np.minimum(most, counts)
+
     def _find_candidate_rows(
         self, group: TaskGroup, affinity: AffinityEffect | None, look_at: int
     ) -> None:
@@ -357,7 +439,7 @@ class _NodeChooser:
             look_at: Number of rows to examine, best ranks first, up to `_examined_rank_max`.
         """
         state, request = self._placement_state, self._request
-        ranks = state.node_ranks(request)
+        ranks = self._rank_nodes()
         if group.pinned_to is None:
             rows = np.flatnonzero(ranks < INFEASIBLE_RANK)
         else:
@@ -392,6 +474,7 @@ class _NodeChooser:
             most = np.minimum(most, request.spec.placement.replicas_per_node_max - have[rows])
         if request.required_host_ports:
             most = np.minimum(most, host_port_capacity(state, request)[rows])
+        most = self._limit_to_room(rows, most)
         kept = most > 0
         self._candidate_rows = rows[kept]
         self._fit_counts = most[kept]
@@ -482,7 +565,7 @@ class _NodeChooser:
         """
         owner, keys = _rank_successive_tasks(
             self._placement_state.capacity_table,
-            self._request,
+            self._scored_request,
             self._candidate_rows,
             self._ranks,
             seen,
@@ -621,8 +704,8 @@ def _score_successive_tasks(
         block = later[start : start + SCORING_BATCH_SIZE]
         at = rows[owner[block]]
         taken = number[block][:, None]
-        if request.policy is PackingPolicy.SPREAD:
-            steps[block] = board.spread_score(request, at, board.free[at] - taken * request.amounts)
+        if request.scoring is not Scoring.PACK:
+            steps[block] = board.spread_score(request, at, number[block])
             continue
         devices = board.gpu_free[at]
         free = board.scored_free_amounts[at] - taken * scored
@@ -646,8 +729,8 @@ def _score_successive_gpu_tasks(
         at = rows[alive]
         next_free = subtract_demand(free[alive], request.amounts)
         next_devices = board.gpu_free_after_task(request, at, devices[alive])
-        if request.policy is PackingPolicy.SPREAD:
-            steps[starts[alive] + number] = board.spread_score(request, at, free[alive])
+        if request.scoring is not Scoring.PACK:
+            steps[starts[alive] + number] = board.spread_score(request, at, number)
         else:
             before = board.value_of_free_capacity(
                 at, free_amounts_for_scoring(free[alive][:, board.scored_columns]), devices[alive]

@@ -19,6 +19,7 @@ from dray.model import (
     Taint,
 )
 from dray.names import NodeId
+from dray.scheduler.planning.placement.needs import Need, estimate_need, guess_need
 
 BUILTIN_RESOURCE_NAMES: Final = ("cpu_millis", "memory_bytes", "disk_bytes", "pids", "tasks")
 """The first columns of the resource matrices; generic resources follow, sorted by name.
@@ -51,6 +52,7 @@ class RunningTasks:
         stopping_count: Number of tasks that were told to end. They keep their room until they have
             ended.
         can_move_with_data: Their data can go with them, which pauses them.
+        estimated_need: What each needs by its service's history; None: there is none.
     """
 
     service: ServiceKey
@@ -61,6 +63,25 @@ class RunningTasks:
     is_pinned_by_volume: bool = False
     stopping_count: int = 0
     can_move_with_data: bool = False
+    estimated_need: Need | None = None
+
+    @property
+    def need(self) -> Need:
+        """What each of them needs."""
+        if self.estimated_need is not None:
+            return self.estimated_need
+        return guess_need(self.reservations) if self.spec is None else estimate_need(self.spec)
+
+
+class HostLoad(NamedTuple):
+    """What a node uses outside its tasks and system reserve, and whether it is out of memory."""
+
+    cpu_millis: int = 0
+    memory_bytes: int = 0
+    is_under_pressure: bool = False
+
+
+NO_HOST_LOAD: Final = HostLoad()
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +120,13 @@ class PlacementNode:
     supports_attach: bool = True
     availability: Availability = Availability.ACTIVE
     not_ready_reason: str = ""
+    host_load: HostLoad = NO_HOST_LOAD
+
+    @property
+    def spare_memory_bytes(self) -> int:
+        """What is left with all its tasks at their measured peaks; guesses do not count."""
+        peaks = sum((t.count - t.stopping_count) * t.need.peak_bytes for t in self.running_tasks)
+        return self.capacity.memory_bytes - self.host_load.memory_bytes - peaks
 
 
 class NodeRows(Sequence[PlacementNode]):

@@ -13,12 +13,13 @@ from dray.scheduler.planning.placement.columns.cluster import (
     reservation_row,
 )
 from dray.scheduler.planning.placement.columns.request import TaskGroup
+from dray.scheduler.planning.placement.needs import estimate_need
 from dray.scheduler.planning.placement.node import TASK_COUNT_COLUMN
 
 AFFINITY_DEPTH_MAX: Final = 16
 """Limit of the length of a chain of affinities that is followed."""
 
-_SortKey: TypeAlias = tuple[int, int, float]
+_SortKey: TypeAlias = tuple[int, int, float, bool, int]
 _SortPosition: TypeAlias = tuple[_SortKey, int]
 
 
@@ -26,8 +27,9 @@ def placement_order(view: PlacementView, groups: Sequence[TaskGroup]) -> list[in
     """Return the indices of the groups in the order in which they are placed.
 
     Higher priority first; then a service before those with a required affinity to it; then the
-    largest tasks, measured against an average node; then input order. The groups of a gang, or of a
-    co-location group, stay together at the position of their first member.
+    largest reservations, measured against an average node. Unreserved tasks with data come before
+    the others, then the largest needs; then input order. The groups of a gang, or of a co-location
+    group, stay together at the position of their first member.
     """
     if len(groups) <= 1:
         return list(range(len(groups)))
@@ -38,6 +40,7 @@ def placement_order(view: PlacementView, groups: Sequence[TaskGroup]) -> list[in
             -group.spec.dray.priority,
             depths.get(group.service, 0),
             -_task_size_relative_to_node(view, group, average),
+            *_order_unreserved(group),
         )
         for group in groups
     ]
@@ -49,6 +52,13 @@ def placement_order(view: PlacementView, groups: Sequence[TaskGroup]) -> list[in
     return sorted(
         range(len(groups)), key=lambda index: (in_gang[index], colocated[index], positions[index])
     )
+
+
+def _order_unreserved(group: TaskGroup) -> tuple[bool, int]:
+    if group.spec.task.reservations.memory_bytes:
+        return False, 0
+    is_free = group.data_nodes is None and group.pinned_to is None
+    return is_free, -(group.need or estimate_need(group.spec)).memory_bytes
 
 
 def _share_position_by_name(places: list[_SortPosition], names: list[str]) -> list[_SortPosition]:

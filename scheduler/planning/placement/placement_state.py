@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
-from dray.model import PackingPolicy, ServiceKey, ServiceSpec
+from dray.model import ServiceKey, ServiceSpec
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cache import CachedColumns
@@ -28,10 +28,17 @@ from dray.scheduler.planning.placement.columns.cluster import (
 from dray.scheduler.planning.placement.columns.filters import AttributeMasks, attribute_masks
 from dray.scheduler.planning.placement.columns.request import (
     GPU_MODELS_MAX,
+    Scoring,
     TaskGroup,
     TaskRequest,
     build_request,
     gpu_demand,
+)
+from dray.scheduler.planning.placement.columns.room import (
+    CPU,
+    MEMORY,
+    RoomRule,
+    score_load,
 )
 from dray.scheduler.planning.placement.node import (
     TASK_COUNT_COLUMN,
@@ -76,6 +83,7 @@ PREFERENCE_COST_MAX: Final = 2**14 - 1
 RANK_UNFILTERED_ROWS_MAX: Final = 256
 """Up to this number all rows are ranked, even where the task does not fit: that is faster."""
 
+ROOM_TASKS_MAX: Final = 2**40  # stands for any number
 SCORE_MAX: Final = 2**24 - 1
 SPREAD_SCORE_RESOLUTION: Final = 2**20
 """Resolution of the free share of CPU and memory for the policy SPREAD."""
@@ -207,6 +215,7 @@ class FreeCapacityTable:
 
     Attributes:
         free: int64[n_nodes, n_resources].
+        room: float64[n_nodes, 2].
         gpu_free: int64[n_nodes, n_devices].
         capacity_values: float64[n_nodes], the value of the free amounts for the mix; NaN: not
             computed.
@@ -230,6 +239,7 @@ class FreeCapacityTable:
         self.scored_columns = scoring.resource_columns
         self._view = view
         self._task_mix = scoring.mix
+        self.room = view.room.copy()
         self._gpu_model_by_node = (
             np.minimum(view.gpu_model[:, 0], GPU_MODELS_MAX) if view.gpu_model.size else None
         )
@@ -307,10 +317,10 @@ class FreeCapacityTable:
     def _compute_ranks(self, kind: NodeRanking, rows: NDArray[np.intp]) -> NDArray[np.int64]:
         """Return the rank of each row; it is only valid where the task fits."""
         request = kind.request
-        if request.policy is PackingPolicy.SPREAD:
-            return (self.spread_score(request, rows, self.free[rows]) << 1) | (
-                self.rank_offsets[rows] & 1
-            )
+        if request.scoring is not Scoring.PACK:
+            offsets = self.rank_offsets[rows]
+            is_priced = request.scoring is Scoring.PRICE_AND_LOAD
+            return (self.spread_score(request, rows) << 1) | (offsets if is_priced else offsets & 1)
         if self.has_uncomputed_values:
             self._compute_missing_values()
         free = self.scored_free_amounts[rows]
@@ -343,15 +353,41 @@ class FreeCapacityTable:
         self.rank_offsets[rows] = (self.rank_offsets[rows] & -2) | is_unused
 
     def spread_score(
-        self, request: TaskRequest, rows: NDArray[np.intp], free: NDArray[np.int64]
+        self, request: TaskRequest, rows: NDArray[np.intp], earlier: NDArray[np.int64] | int = 0
     ) -> NDArray[np.int64]:
-        """Return the loss for the policy SPREAD: lower the more CPU and memory would be left."""
-        left = free[:, :2].astype(np.float64) - request.amounts[:2]
-        share = (left / np.maximum(self._view.capacity[rows, :2], 1)).sum(axis=1)
-        steps: NDArray[np.int64] = np.clip(
-            (2 - share) * SPREAD_SCORE_RESOLUTION, 0, SCORE_MAX
-        ).astype(np.int64)
+        """Return how full rows are with one more task, after `earlier` ones: int64[n_rows]."""
+        added = np.asarray(earlier + 1)
+        room = self.room[rows] - added[..., None] * request.need_row
+        capacity = self._view.capacity[rows]
+        if request.scoring is Scoring.SPREAD:
+            share = (room / np.maximum(capacity[:, :2], 1)).sum(axis=1)
+            score = (2 - share) * SPREAD_SCORE_RESOLUTION
+        else:
+            counts = capacity[:, TASK_COUNT_COLUMN] - self.free[rows, TASK_COUNT_COLUMN] + added
+            score = score_load(room, capacity[:, :2], counts)
+        steps: NDArray[np.int64] = np.minimum(score, SCORE_MAX).astype(np.int64)
         return steps
+
+    def count_room(
+        self, request: TaskRequest, rows: NDArray[np.intp], rule: RoomRule
+    ) -> NDArray[np.int64]:
+        """Return how many more tasks a rule allows on each row: int64[n_rows]."""
+        counts = np.full(len(rows), float(ROOM_TASKS_MAX))
+        for column in _list_room_columns(request, rule):
+            np.minimum(counts, self.room[rows, column] / request.need_row[column], out=counts)
+        if rule is not RoomRule.ANY:
+            counts[self._view.is_under_pressure[rows]] = 0
+        whole: NDArray[np.int64] = np.maximum(counts, 0).astype(np.int64)
+        return whole
+
+    def has_room(self, request: TaskRequest, row: int) -> bool:
+        """Return whether the strictest rule allows one more task on a row."""
+        room, columns = (
+            self.room[row].tolist(),
+            _list_room_columns(request, RoomRule.CPU_AND_MEMORY),
+        )
+        fits = all(room[column] >= request.need[column] for column in columns)
+        return fits and not self._view.is_under_pressure[row]
 
     def value_of_free_capacity(
         self, rows: NDArray[np.intp], free: NDArray[np.float64], devices: NDArray[np.int64]
@@ -383,6 +419,12 @@ class FreeCapacityTable:
         )
 
 
+def _list_room_columns(request: TaskRequest, rule: RoomRule) -> tuple[int, ...]:
+    if rule is RoomRule.CPU_AND_MEMORY and not request.spec.task.reservations.cpu_millis:
+        return CPU, MEMORY
+    return (MEMORY,) if rule <= RoomRule.MEMORY else ()
+
+
 def has_enough_gpus(devices: NDArray[np.int64], count: int, millis: int) -> NDArray[np.bool_]:
     """Return the rows with at least `count` devices that have `millis` left: bool[n_rows]."""
     enough: NDArray[np.bool_] = (devices >= millis).sum(axis=1) >= count
@@ -401,6 +443,7 @@ class PlacementState:
         anti_affinity_services: Services with a required anti-affinity, running or placed.
         allocations: The placed tasks, in order, for undoing.
         eviction_counts: Numbers of tasks that are to end in this round, by row and service.
+        data_rows: The rows with unreplicated data, by project; None: no group has needed them yet.
     """
 
     def __init__(self, view: PlacementView, groups: Iterable[TaskGroup] = ()) -> None:
@@ -425,6 +468,7 @@ class PlacementState:
         self.anti_affinity_services = dict(view.anti_affinity_services)
         self.allocations: list[Allocation] = []
         self.eviction_counts: dict[tuple[int, ServiceKey], int] = {}
+        self.data_rows: dict[str, set[int]] | None = None
         self._changed_rows: list[int] = []
         self._ranking_by_key: dict[Hashable, NodeRanking] = {}
         self._ranking_by_request_id: dict[int, NodeRanking] = {}  # for the requests cached below
@@ -432,12 +476,12 @@ class PlacementState:
 
     def request_for(self, group: TaskGroup) -> TaskRequest:
         """Return the requests of a group's tasks, cached across views."""
-        key = (id(group.spec), group.project_policy)
+        key = (id(group.spec), group.project_policy, group.need)
         request = self._request_by_spec.get(key)
         if request is None:  # the request keeps the spec alive, so its id is not reused
             request = self.view.cache.task_requests.get(key)
             if request is None:
-                request = build_request(self.view, group.spec, group.project_policy)
+                request = build_request(self.view, group.spec, group.project_policy, group.need)
                 self.view.cache.cache_request(key, request)
             self._request_by_spec[key] = request
         return request
@@ -504,7 +548,7 @@ class PlacementState:
             return None
         row = int(kind.ranks.argmin())
         rows = kind.is_stale.nonzero()[0]
-        if len(rows) and kind.request.policy is not PackingPolicy.SPREAD:
+        if len(rows) and kind.request.scoring is Scoring.PACK:
             rows = rows[self.capacity_table.rank_offsets[rows] + (rows >= row) <= kind.ranks[row]]
         if len(rows):
             self.capacity_table.update_ranks(kind, rows)
@@ -628,6 +672,7 @@ class PlacementState:
             have = free[row, column]
             if have != UNLIMITED:
                 free[row, column] = have - request.amounts[column]
+        board.room[row] -= request.need_row
         kind = self._ranking_by_request_id[id(request)]
         scored_free = board.scored_free_amounts[row]
         scored_free -= kind.scored_amounts
@@ -644,6 +689,7 @@ class PlacementState:
         rows = np.array(allocation.rows, dtype=np.intp)
         taken = np.array(allocation.task_counts, dtype=np.int64)[:, None] * (request.amounts * sign)
         board.free[rows] = subtract_demand(board.free[rows], taken)
+        board.room[rows] -= np.outer(allocation.task_counts, request.need_row * sign)
         board.refresh_derived_columns(rows)
         self._changed_rows += allocation.rows
         for row, count in zip(allocation.rows, allocation.task_counts, strict=True):

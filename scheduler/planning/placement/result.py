@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
+from typing import Final
 
 from dray.model import ServiceKey, SlotKey
 from dray.names import NodeId
@@ -53,6 +54,26 @@ class PlacedSlot:
     gpu_ids: tuple[str, ...] = ()
 
 
+NODE_CHOICE_FIELD: Final = "node_choice"
+"""The field of a task's first event that has the name of its `NodeChoice`, in lower case."""
+
+
+class NodeChoice(enum.Enum):
+    """What decided a task's node; the value is the phrase that users see."""
+
+    ONLY_NODE = "its data, or a service that it must run beside, decided the node"
+    SET = "that node had the fewest members of its set"
+    PROJECT_DATA = "the project's other data is there, and the node had room"
+    NEW_DATA = "of the nodes with room, it held the data of the fewest projects"
+    PREDECESSOR = "the task that it replaced ran there"
+    PREPARED = "that node had fetched its image before the previous task stopped"
+    PREFERENCE = "of the nodes with room, it matched the service's preferences best"
+    LEAST_LOADED = "it was the least loaded of the nodes that fit"
+    PACKED = "it packed best there, of the nodes that fit"
+    MOVED = "it was moved there to relieve, balance or empty another node"
+    NO_ROOM = "no node had room for its estimated memory, and this was the least loaded"
+
+
 @dataclass(frozen=True, slots=True)
 class PlacedGroup:
     """The slots of one group that were placed.
@@ -61,12 +82,14 @@ class PlacedGroup:
         slots: The slots, in order.
         node_ids: The node of each.
         gpu_ids: The devices of each; empty when the service asks for no GPUs.
+        choices: What decided the node of each.
     """
 
     service: ServiceKey
     slots: tuple[SlotKey, ...]
     node_ids: tuple[NodeId, ...]
     gpu_ids: tuple[tuple[str, ...], ...] = ()
+    choices: tuple[NodeChoice, ...] = field(default=(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

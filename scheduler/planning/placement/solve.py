@@ -21,12 +21,14 @@ Guarantees, whatever the input:
   per-node share. Then no node and no zone gets more than half of the replicas while they fit
   elsewhere.
 - Sets: members are kept apart before all other preferences (`set_spread.py`).
+- Room: a node without room gets a task only if no other takes it (`fill.py`). This outweighs the
+  spread and the preferences above, and refuses nothing but optional moves.
 - Gangs: all slots of a gang's groups are placed, or none.
 - Co-location groups: their tasks go to one node, if possible one that fits all (`colocation.py`).
 
-It packs by the score of `score.py` (or takes the emptiest node with the policy SPREAD). Requests
-that no node can meet (devices that are not GPUs or are named by id, unknown attributes) are refused
-for every node, with that reason, rather than ignored.
+It packs reserved tasks by the score of `score.py`, and gives others the least loaded node, unless
+their policy says otherwise. Requests that no node can meet (devices that are not GPUs or are named
+by id, unknown attributes) are refused for every node, with that reason, rather than ignored.
 """
 
 from __future__ import annotations
@@ -49,6 +51,7 @@ from dray.scheduler.planning.placement.fill import GroupPlacement
 from dray.scheduler.planning.placement.order import placement_order
 from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.placement.preempt import plan_evictions
+from dray.scheduler.planning.placement.project_data import record_new_data
 from dray.scheduler.planning.placement.result import (
     Eviction,
     PlacedGroup,
@@ -142,6 +145,7 @@ class Placer:
                 continue
             pinned[index] = group
             filled[index] = self._place_on_allowed_nodes(group)
+            record_new_data(self._placement_state, group, filled[index].node_rows)
             if len(filled[index].node_rows) < len(group.slots):
                 unplaced[index] = self._explain_unplaced(group, len(filled[index].node_rows))
         refused = [index for index in members if index in unplaced]
@@ -195,13 +199,14 @@ class Placer:
     def _build_placed_group(self, group: TaskGroup, filled: GroupPlacement) -> PlacedGroup:
         nodes = self._placement_state.view.nodes
         node_ids = tuple([nodes[row].node_id for row in filled.node_rows])
+        slots, choices = group.slots[: len(node_ids)], tuple(filled.choices)
         if not filled.gpu_indices:
-            return PlacedGroup(group.service, group.slots[: len(node_ids)], node_ids)
+            return PlacedGroup(group.service, slots, node_ids, (), choices)
         gpu_ids = tuple(
             tuple(nodes[row].capacity.gpus[device].id for device in devices)
             for row, devices in zip(filled.node_rows, filled.gpu_indices, strict=True)
         )
-        return PlacedGroup(group.service, group.slots[: len(node_ids)], node_ids, gpu_ids)
+        return PlacedGroup(group.service, slots, node_ids, gpu_ids, choices)
 
     def _explain_unplaced(
         self, group: TaskGroup, done: int, before: UnplacedSlots | None = None

@@ -285,6 +285,22 @@ def _disrupted_slots(context: PlanningContext, service: ServiceKey) -> frozenset
     )
 
 
+def _get_budget(spec: ServiceSpec) -> int:
+    default = math.ceil(spec.mode.replicas / _DEFAULT_DISRUPTION_BUDGET_DIVISOR)
+    return default if spec.dray.unavailable_max is None else spec.dray.unavailable_max
+
+
+def can_spare_task(
+    context: PlanningContext, in_progress: Sequence[TaskMove], slot: SlotKey
+) -> bool:
+    """Return whether a service's disruption budget lets one more of its slots move."""
+    key = slot.service_key
+    record = context.snapshot.services.get(key)
+    moving = {move.slot for move in in_progress if move.slot.service_key == key}
+    busy = (_disrupted_slots(context, key) | moving) - {slot}
+    return record is not None and len(busy) < _get_budget(record.spec)
+
+
 def _start_move_within_budget(
     context: PlanningContext,
     in_progress: Sequence[TaskMove],
@@ -304,10 +320,7 @@ def _start_move_within_budget(
     busy = disturbed | {
         other.slot for other in in_progress if other.slot.service_key == move.service
     }
-    budget = context.snapshot.services[move.service].spec.dray.unavailable_max
-    if len(busy) >= (
-        math.ceil(len(slots) / _DEFAULT_DISRUPTION_BUDGET_DIVISOR) if budget is None else budget
-    ):
+    if len(busy) >= _get_budget(context.snapshot.services[move.service].spec):
         return None
     for slot in slots:
         if (

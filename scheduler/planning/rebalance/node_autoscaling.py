@@ -4,6 +4,8 @@ It recommends more nodes when tasks have been pending for a while, and fewer whe
 idle for long. Managers are never idle, because they hold the cluster's state. Neither are nodes
 with volume data, even of stopped services: removing such a node would lose the data.
 
+A movable task on a node that lacks memory counts as pending if no other node has room for it.
+
 A service may need something that new nodes lack, such as a label or a lost volume. If nodes were
 added and all its tasks are still pending, it stops causing recommendations until it changes.
 """
@@ -15,8 +17,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.memory import format_memory
 from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceRevision, SlotKey
 from dray.names import NodeId
+from dray.scheduler.planning.placement.needs import find_need
+from dray.scheduler.planning.rebalance.shortages import Shortage, list_shortages
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import is_node_schedulable
 from dray.scheduler.planning.round.stop_gate import is_budget_wait
@@ -68,6 +73,8 @@ class NodeRecommender:
             now_s: Monotonic time.
         """
         pending = {slot: reason for slot, reason in pending.items() if not is_budget_wait(reason)}
+        shortages = list(list_shortages(snapshot, observed))
+        pending = _describe_shortages(snapshot, shortages) | pending
         waiting = Counter(slot.service_key for slot in pending)
         if now_s - self._recommended_at_s >= COOLDOWN_S:
             self._record_pending_despite_scale_up(snapshot, waiting)
@@ -77,7 +84,8 @@ class NodeRecommender:
             if (record := snapshot.services.get(key)) is not None
             and self._revisions_pending_despite_scale_up.get(key) != record.revision
         }
-        idle = {} if waits else {node.name: node for node in idle_nodes(snapshot, observed)}
+        is_busy = waits or any(shortage.is_movable for shortage in shortages)
+        idle = {} if is_busy else {node.name: node for node in idle_nodes(snapshot, observed)}
         after_s = SCALE_UP_AFTER_S if waits else SCALE_DOWN_AFTER_S
         self._pending_or_idle_since_s = {
             name: self._pending_or_idle_since_s.get(name, now_s) for name in (*waits, *idle)
@@ -119,6 +127,21 @@ class NodeRecommender:
         self._pending_at_scale_up = Counter()
 
 
+def _describe_shortages(snapshot: Snapshot, shortages: Iterable[Shortage]) -> dict[SlotKey, str]:
+    """Return one slot of each node that a new node would relieve, with the reason."""
+    reasons = {}
+    for shortage in shortages:
+        if shortage.is_movable and not shortage.has_room_elsewhere:
+            tasks = snapshot.assignments[shortage.node_id].tasks
+            slot = next(task.slot for task in tasks if task.slot.service_key == shortage.service)
+            name, size = (
+                snapshot.nodes[shortage.node_id].name,
+                format_memory(shortage.missing_bytes),
+            )
+            reasons[slot] = f"{name} lacks {size} of memory, and no other node has room"
+    return reasons
+
+
 def idle_nodes(snapshot: Snapshot, observed: ObservedState) -> Iterable[NodeRecord]:
     """Yield the schedulable workers that have no volume data, and only global services' tasks."""
     with_data = {pin.node_id for pin in snapshot.volume_pins.values() if not pin.export}
@@ -142,12 +165,15 @@ def _describe_service(
     waiting: Mapping[ServiceKey, int],
     reasons: Mapping[ServiceKey, str],
 ) -> dict[str, object]:
-    reservations = snapshot.services[key].spec.task.reservations
+    spec = snapshot.services[key].spec
+    reservations, need = spec.task.reservations, find_need(snapshot, key, spec)
     return {
         "service": f"{key.project}/{key.service}",
         "tasks": waiting[key],
         "cpu_millis": reservations.cpu_millis,
         "memory_bytes": reservations.memory_bytes,
+        "estimated_cpu_millis": need.cpu_millis,
+        "estimated_memory_bytes": need.memory_bytes,
         "reason": reasons[key],
     }
 

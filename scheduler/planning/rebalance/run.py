@@ -7,6 +7,9 @@ task that has moved is no longer assigned to its old node.
 An automatic run is triggered when a node joins or returns, and at the start of the configured daily
 time window, but only while the cluster is stable. A node is new if the stored moves record does not
 list it, so neither a restart nor a failover triggers rebalancing again.
+
+Moves that relieve a node's memory (`relief.py`) begin at any time. They join the run in progress,
+or form one of their own.
 """
 
 from __future__ import annotations
@@ -23,7 +26,8 @@ from dray.model import (
     NodeCondition,
     RebalanceMode,
 )
-from dray.names import NodeId, RequestId
+from dray.names import NodeId, RequestId, slot_name
+from dray.scheduler.planning.placement.needs import WARM_UP_S
 from dray.scheduler.planning.rebalance.moves import (
     PLANNED_MOVES_MAX,
     CopyState,
@@ -32,6 +36,12 @@ from dray.scheduler.planning.rebalance.moves import (
     live_tasks_of_slot,
     plan_allowed_moves,
     snapshot_after_moves,
+)
+from dray.scheduler.planning.rebalance.relief import (
+    RELIEFS_MAX,
+    find_nodes_to_relieve,
+    list_recent_reliefs,
+    plan_relief,
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -46,7 +56,7 @@ from dray.scheduler.store.core.records import (
     RebalancingRecord,
     TaskMove,
 )
-from dray.views import RebalanceSettings
+from dray.views import RebalanceGoal, RebalanceSettings
 
 AUTOMATIC_MOVES_MAX: Final = 1_000  # moves in an automatic run
 REPLACEMENT_ASSIGN_TIMEOUT_S: Final = (
@@ -58,6 +68,7 @@ DISRUPTION_BUDGET_TIMEOUT_S: Final = (
 )
 
 STABLE_AFTER_S: Final = 10.0  # since the last change of a node's condition
+_UPGRADE_REASON: Final = "they were placed before dray measured their usage"
 _DAY_S: Final = 86_400.0
 _MINUTE_S: Final = 60.0
 
@@ -79,19 +90,58 @@ def advance_rebalancing(
         context: The store, the reports and the time.
         node_columns: Keeps the nodes' columns from one call to the next; changed.
     """
+    step = _advance_run(context, node_columns)
+    record, run, now_unix_s = step.record, step.record.run, context.now_unix_s
+    # A run that has just ended is stored first: its user waits for the result.
+    moves = () if step.events else tuple(plan_relief(context, node_columns, record))
+    if not moves:
+        return step
+    if run is None or run.ended_unix_s:
+        run_id, reason = RequestId(context.ids.new()), "a node is out of memory"
+        run = MovesRun(run_id, RebalanceGoal.EVEN, True, reason, "", now_unix_s, is_relief=True)
+    reliefs = (*list_recent_reliefs(record, now_unix_s), *moves)[-RELIEFS_MAX:]
+    record = replace(record, run=replace(run, moves=(*run.moves, *moves)), reliefs=reliefs)
+    return RebalancingStep(record, tuple(_relief_event(context, move) for move in moves))
+
+
+def _relief_event(context: PlanningContext, move: TaskMove) -> EventDraft:
+    name = f"{move.slot.project}/{slot_name(move.slot.service, move.slot.slot)}"
+    source, target = map(context.node_name, (move.from_node, move.to_node))
+    message = f"{source} is out of memory: moving {name} to {target}"
+    return EventDraft(EventKind.CLUSTER, EventLevel.WARNING, "cluster", message, "memory pressure")
+
+
+def _date_ended_reliefs(record: MovesRecord, run: MovesRun, now_unix_s: float) -> MovesRecord:
+    """Return the record with this time on the relieving moves that `run` no longer has."""
+    ended = {move.task_id for move in (record.run.moves if record.run else ())}
+    ended -= {move.task_id for move in run.moves}
+    dated = (
+        replace(m, since_unix_s=now_unix_s) if m.task_id in ended else m for m in record.reliefs
+    )
+    return replace(record, reliefs=tuple(dated))
+
+
+def _advance_run(context: PlanningContext, node_columns: ClusterViewBuilder) -> RebalancingStep:
     requested = context.snapshot.rebalancing or RebalancingRecord()
-    record = context.snapshot.moves or MovesRecord(node_ids=schedulable_nodes(context))
+    record = context.snapshot.moves or MovesRecord(
+        node_ids=schedulable_nodes(context), is_usage_reviewed=True
+    )
     record = replace(record, node_ids=recorded_nodes_still_available(context, record))
     if requested.order is not None and requested.order.run_id != record.order_id:
         record = _start_requested_run(context, record, requested.order)
     if record.run is None or record.run.ended_unix_s:
         cause = find_trigger(context, requested, record)
+        if cause is None and _is_usage_review_due(context, record):
+            is_wanted = requested.settings.mode is not RebalanceMode.OFF
+            events = _suggest_moves(context, node_columns, _UPGRADE_REASON) if is_wanted else ()
+            return RebalancingStep(replace(record, is_usage_reviewed=True), events)
         return (
             RebalancingStep(record)
             if cause is None
             else _start_automatic_run(context, node_columns, record, cause)
         )
     run = _update_move_progress(context, record.run)
+    record = _date_ended_reliefs(record, run, context.now_unix_s)
     is_late = run.is_automatic and not is_in_time_window(requested.settings, context.now_unix_s)
     if requested.stopped == run.run_id or is_late:
         run = replace(run, moves_left=0)
@@ -100,7 +150,8 @@ def advance_rebalancing(
     if run.moves or waits:
         return RebalancingStep(replace(record, run=run))
     run = replace(run, ended_unix_s=context.now_unix_s)
-    record = replace(record, run=run, node_ids=schedulable_nodes(context))
+    node_ids = record.node_ids if run.is_relief else schedulable_nodes(context)
+    record = replace(record, run=run, node_ids=node_ids)
     return RebalancingStep(
         record, (_cluster_event(f"rebalancing finished: {_summarize_run(run)}", "rebalanced"),)
     )
@@ -133,6 +184,7 @@ def _start_automatic_run(
     settings = (snapshot.rebalancing or RebalancingRecord()).settings
     if cause is RebalanceTrigger.TIME_WINDOW_OPENED:
         record = replace(record, looked_unix_s=context.now_unix_s)
+    relieved = {move.slot.service_key for move in list_recent_reliefs(record, context.now_unix_s)}
     run = MovesRun(
         RequestId(context.ids.new()),
         settings.goal,
@@ -140,6 +192,7 @@ def _start_automatic_run(
         reason=cause.value,
         started_unix_s=context.now_unix_s,
         moves_left=AUTOMATIC_MOVES_MAX,
+        left_alone=tuple(sorted(relieved)),
     )
     run, is_waiting = add_next_moves(context, node_columns, run)
     if run.moves or is_waiting:
@@ -148,16 +201,32 @@ def _start_automatic_run(
     record = replace(record, node_ids=schedulable_nodes(context))
     if settings.mode is not RebalanceMode.SUGGEST:
         return RebalancingStep(record)
+    return RebalancingStep(record, _suggest_moves(context, node_columns, cause.value))
+
+
+def _suggest_moves(
+    context: PlanningContext, node_columns: ClusterViewBuilder, reason: str
+) -> tuple[EventDraft, ...]:
+    """Return the event that suggests a rebalancing, if one would move anything."""
+    snapshot = context.snapshot
+    goal = (snapshot.rebalancing or RebalancingRecord()).settings.goal
     view = node_columns.current_view(snapshot_after_moves(snapshot), context.observed)
-    allowed = plan_allowed_moves(snapshot, context.observed, view, settings.goal, PLANNED_MOVES_MAX)
-    count = len(allowed.plan.moves)
-    if not count:
-        return RebalancingStep(record)
-    message = (
-        f"moving {count} tasks would balance the nodes ({cause.value}): "
-        "see `dray cluster rebalance`"
+    count = len(
+        plan_allowed_moves(snapshot, context.observed, view, goal, PLANNED_MOVES_MAX).plan.moves
     )
-    return RebalancingStep(record, (_cluster_event(message, "rebalancing suggested"),))
+    message = (
+        f"moving {count} tasks would balance the nodes ({reason}): see `dray cluster rebalance`"
+    )
+    return (_cluster_event(message, "rebalancing suggested"),) if count else ()
+
+
+def _is_usage_review_due(context: PlanningContext, record: MovesRecord) -> bool:
+    """Return whether the services of an upgraded cluster have been measured for the first time."""
+    return (
+        not record.is_usage_reviewed
+        and any(usage.measured_s >= WARM_UP_S for usage in context.snapshot.usage.values())
+        and _is_cluster_stable(context)
+    )
 
 
 def _update_move_progress(context: PlanningContext, run: MovesRun) -> MovesRun:
@@ -244,9 +313,13 @@ def is_rebalancing_due(context: PlanningContext) -> bool:
         record is None or requested.order.run_id != record.order_id
     ):
         return True
+    if find_nodes_to_relieve(context, record or MovesRecord()):
+        return True
     if record is None:  # the nodes that are there now are not new
         return _is_cluster_stable(context)
     if record.run is not None and not record.run.ended_unix_s:
+        return True
+    if _is_usage_review_due(context, record):
         return True
     is_same = recorded_nodes_still_available(context, record) == record.node_ids
     return not is_same or find_trigger(context, requested, record) is not None

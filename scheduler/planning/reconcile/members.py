@@ -177,7 +177,7 @@ def _describe_move(
 def describe_shared_nodes(context: PlanningContext, member_set: MemberSet) -> Iterator[str]:
     """Yield a sentence for each node that has more of a set's members than necessary."""
     commands = defaultdict(list)
-    for separation in suggest_separation(context, member_set):
+    for separation in () if member_set.is_presumed else suggest_separation(context, member_set):
         commands[separation.node_id, separation.members].append(separation.command)
     for (node_id, members), steps in commands.items():
         yield (

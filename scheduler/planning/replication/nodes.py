@@ -6,7 +6,9 @@ from dataclasses import dataclass, field
 
 from dray.model import Availability, NodeCondition
 from dray.names import NodeId
+from dray.scheduler.planning.placement.columns.room import MEMORY
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason
+from dray.scheduler.planning.placement.needs import find_need
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost
 from dray.scheduler.planning.reconcile.data.member_sets import list_member_pins
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
@@ -17,6 +19,7 @@ from dray.scheduler.planning.replication.trial_placement import (
     list_sidecars,
     list_slots,
 )
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.snapshot import Snapshot
 
 
@@ -28,6 +31,7 @@ class ReplicationView:
     observed: ObservedState
     now_unix_s: float
     trials: TrialPlacement = field(default_factory=TrialPlacement, compare=False)
+    columns: ClusterViewBuilder = field(default_factory=ClusterViewBuilder, compare=False)
 
     def name_of(self, node_id: NodeId) -> str:
         """Return a node's name, or its id if it was removed."""
@@ -79,6 +83,17 @@ class ReplicationView:
             if reason := ineligibility_reason(spec, record, node.info, has_task=False):
                 return f"{record.name} {reason} of {key.project}/{key.service}"
         return ""
+
+    def find_full_nodes(self, group: VolumeGroup) -> set[NodeId]:
+        """Return the nodes that have no room for a group's services."""
+        snapshot = self.snapshot
+        view = self.columns.current_view(snapshot, self.observed)
+        needed_bytes = sum(
+            spec.mode.replicas * find_need(snapshot, key, spec).memory_bytes
+            for key, spec in group.running_services.items()
+        )
+        is_full = view.is_under_pressure | (view.room[:, MEMORY] < needed_bytes)
+        return {view.nodes[row].node_id for row in is_full.nonzero()[0].tolist()}
 
     def explain_unavailable(self, node_id: NodeId) -> str:
         """Return why a node takes no tasks now; empty: it does."""

@@ -6,9 +6,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, assert_never
 
 from dray.cluster.hooks import PRE_STOP_EVENT_REASON, PRE_STOP_REASON_PREFIX
-from dray.model import TERMINAL_ATTEMPT_STATES, EventKind, EventLevel, NodeCondition, SlotKey
+from dray.model import (
+    TERMINAL_ATTEMPT_STATES,
+    EventKind,
+    EventLevel,
+    NodeCondition,
+    SlotKey,
+    StringMap,
+)
 from dray.names import NodeId, slot_name
 from dray.scheduler.planning.placement import RefusalReason, UnplacedSlots
+from dray.scheduler.planning.placement.result import NODE_CHOICE_FIELD, NodeChoice
 from dray.scheduler.planning.reconcile import (
     ActionReason,
     CreateTask,
@@ -133,7 +141,11 @@ def task_action_events(
                 assert_never(action)
         reason = action.reason.value
         task_id = action.old_task_id if isinstance(action, MoveTask) and not added else None
-        fields = (("task_id", task_id or action.task_id),)
+        fields: StringMap = (("task_id", task_id or action.task_id),)
+        if added is not None and step.node_choice is not None:
+            is_moved = action.reason is ActionReason.REBALANCED
+            choice = NodeChoice.MOVED if is_moved else step.node_choice
+            fields = ((NODE_CHOICE_FIELD, choice.name.lower()), *fields)
         yield EventDraft(
             EventKind.TASK, EventLevel.INFO, subject, f"{message}: {reason}", reason, fields
         )

@@ -1,7 +1,8 @@
 """Keeps placement's `PlacementView` up to date from round to round.
 
-A node's row is recomputed only when its record, its Hello, its schedulability or its assignment has
-changed. Snapshots share unchanged objects, so that check is mostly an identity comparison.
+A node's row is recomputed only when its record, its Hello, its schedulability, its assignment, its
+other programs' usage or the history of one of its services has changed. Snapshots share unchanged
+objects, so that check is mostly an identity comparison.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cache, partial
 from typing import Final, TypeAlias
 
 from dray.model import (
@@ -17,10 +19,13 @@ from dray.model import (
     NodeCapacity,
     NodeInfo,
     NodeRecord,
+    PackingPolicy,
     Platform,
     ServiceKey,
+    ServiceRecord,
     ServiceRevision,
     ServiceSpec,
+    UpdateOrder,
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.catch import call_catching_errors
@@ -34,18 +39,29 @@ from dray.scheduler.planning.placement import (
     build_placement_view,
     update_placement_view,
 )
-from dray.scheduler.planning.reconcile import ActionReason, CreateTask, MoveTask, ObservedState
+from dray.scheduler.planning.placement.needs import find_need
+from dray.scheduler.planning.placement.node import NO_HOST_LOAD, HostLoad
+from dray.scheduler.planning.reconcile import (
+    ActionReason,
+    CreateTask,
+    MoveTask,
+    NodeObservation,
+    ObservedState,
+)
+from dray.scheduler.planning.reconcile.data.users import list_data_mounts
 from dray.scheduler.planning.reconcile.inputs.planning_context import (
     is_node_schedulable,
     not_ready_reason,
 )
 from dray.scheduler.planning.round.set_peers import add_set_peers
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
+from dray.scheduler.store.core.usage_records import UsageRecord
 
 _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)  # of a node that has not connected in this term
 _GroupKey: TypeAlias = tuple[
     ServiceKey, ServiceRevision, NodeId | None, ColocationGroup | None, frozenset[NodeId] | None
 ]
+_TIME_ZONE_FILES: Final = frozenset({"/etc/localtime", "/etc/timezone"})
 _PINNING_MOUNT_KINDS: Final = frozenset({MountKind.VOLUME, MountKind.BIND, MountKind.CLUSTER})
 
 
@@ -58,6 +74,7 @@ class _RowInputs:
     is_schedulable: bool
     not_ready_reason: str
     assignment: Assignment | None
+    host_load: HostLoad
 
 
 class ClusterViewBuilder:
@@ -76,6 +93,7 @@ class ClusterViewBuilder:
         self.errors_by_node: dict[NodeId, Exception] = {}
         self._inputs_by_node: dict[NodeId, _RowInputs] = {}
         self._rules = rules
+        self._usage: Mapping[ServiceKey, UsageRecord] = {}
         self._last_view: PlacementView | None = None  # made when it is needed: it takes numpy
 
     def current_view(self, snapshot: Snapshot, observed: ObservedState) -> PlacementView:
@@ -85,6 +103,12 @@ class ClusterViewBuilder:
             observed: The reports of nodes; an unknown node gets no new tasks.
         """
         fresh: dict[NodeId, _RowInputs] = {}
+        counts = self._last_view.replica_counts if self._last_view else {}
+        remeasured = {
+            node_id
+            for key in differing_keys(self._usage, snapshot.usage)
+            for node_id in counts.get(key, ())
+        }
         for node_id, record in snapshot.nodes.items():
             node = observed.nodes.get(node_id)
             is_schedulable = is_node_schedulable(snapshot, observed, node_id)
@@ -94,8 +118,10 @@ class ClusterViewBuilder:
                 is_schedulable,
                 "" if is_schedulable else not_ready_reason(snapshot, observed, node_id),
                 snapshot.assignments.get(node_id),
+                _read_host_load(node),
             )
-            if not _are_inputs_unchanged(self._inputs_by_node.get(node_id), inputs):
+            before = None if node_id in remeasured else self._inputs_by_node.get(node_id)
+            if not _are_inputs_unchanged(before, inputs):
                 fresh[node_id] = inputs
         removed = [node_id for node_id in self._inputs_by_node if node_id not in snapshot.nodes]
         if self._last_view is None:
@@ -105,6 +131,7 @@ class ClusterViewBuilder:
             self._inputs_by_node.update(fresh)
             for node_id in removed:
                 del self._inputs_by_node[node_id]
+        self._usage = snapshot.usage
         return self._last_view
 
     def node_without_tasks(
@@ -189,41 +216,71 @@ def build_task_groups(
         )
         alike.setdefault(key, []).append(action)
     groups: list[TaskGroup] = []
+    find_data_nodes = cache(partial(_find_data_nodes, snapshot))
+    sum_colocation_bytes = cache(partial(_sum_memory_bytes, snapshot))
     for (service, revision, pinned_to, colocation, among), members in alike.items():
         record = snapshot.service_revision(service, revision)
         if record is None:
             continue
         project = snapshot.projects.get(service.project)
+        # An optional rebalancing move may not fit, and must not block the gang.
+        is_gang = project and project.spec.gang and members[0].reason is not ActionReason.REBALANCED
+        has_new_data = members[0].pins and not _is_replicated(snapshot, record)
         group = TaskGroup(
             service,
             record.spec,
             tuple(member.slot for member in members),
             max(record.spec.mode.replicas, len(members)),
             pinned_to,
+            project.spec.policy if project else PackingPolicy.INHERIT,
+            service.project if is_gang else "",
             colocation_group=colocation,
             allowed_nodes=among,
+            need=find_need(snapshot, service, record.spec),
+            colocation_bytes=sum_colocation_bytes(colocation) if colocation else 0,
+            stopped_on=tuple(
+                member.old_node_id
+                for member in members
+                if isinstance(member, MoveTask) and member.order is UpdateOrder.STOP_FIRST
+            ),
+            data_nodes=find_data_nodes() if has_new_data else None,
         )
-        if project is not None:
-            # An optional rebalancing move may not fit, and must not block the gang.
-            is_needed = members[0].reason is not ActionReason.REBALANCED
-            group = _with_project_settings(group, project.spec.gang and is_needed, snapshot)
         groups.append(group)
     return add_set_peers(snapshot, groups)
 
 
-def _with_project_settings(group: TaskGroup, is_gang: bool, snapshot: Snapshot) -> TaskGroup:
-    """Return a group with the settings of its project."""
-    project = snapshot.projects[group.service.project]
-    return TaskGroup(
-        group.service,
-        group.spec,
-        group.slots,
-        group.replicas_wanted,
-        group.pinned_to,
-        project.spec.policy,
-        group.service.project if is_gang else "",
-        colocation_group=group.colocation_group,
-        allowed_nodes=group.allowed_nodes,
+def _sum_memory_bytes(snapshot: Snapshot, colocation: ColocationGroup) -> int:
+    return sum(n * find_need(snapshot, key, spec).memory_bytes for key, spec, n in colocation.tasks)
+
+
+def _is_replicated(snapshot: Snapshot, record: ServiceRecord) -> bool:
+    mounts = [mount for mount in list_data_mounts(snapshot, record) if mount.is_written]
+    return bool(mounts) and all(mount.volume and mount.volume.copies > 1 for mount in mounts)
+
+
+def _find_data_nodes(snapshot: Snapshot) -> dict[str, set[NodeId]]:
+    """Return the nodes with unreplicated local data, by project."""
+    nodes: dict[str, set[NodeId]] = {}
+    for pin in snapshot.volume_pins.values():
+        if pin.project in snapshot.projects and not (
+            pin.export or pin.is_removed or pin.replication
+        ):
+            nodes.setdefault(pin.project, set()).add(pin.node_id)
+    return nodes
+
+
+def _read_host_load(node: NodeObservation | None) -> HostLoad:
+    """Return what a node reports of its other programs; an impossible amount counts as none."""
+    if node is None or node.info is None or node.usage is None:
+        return NO_HOST_LOAD
+    usage, capacity = node.usage, node.info.capacity
+    cpu_millis, memory_bytes = usage.other_cpu_millis, usage.other_memory_bytes
+    if not (cpu_millis or memory_bytes or usage.memory_fault):
+        return NO_HOST_LOAD
+    return HostLoad(
+        max(0, min(cpu_millis, capacity.cpu_millis // 2)),  # the kernel shares a busy CPU
+        memory_bytes if 0 <= memory_bytes <= capacity.memory_bytes else 0,
+        bool(usage.memory_fault),
     )
 
 
@@ -232,6 +289,7 @@ def _are_inputs_unchanged(before: _RowInputs | None, now: _RowInputs) -> bool:
     return (
         before is not None
         and before.assignment is now.assignment
+        and before.host_load == now.host_load
         and before.is_schedulable is now.is_schedulable
         and before.not_ready_reason == now.not_ready_reason
         and (before.record is now.record or before.record == now.record)
@@ -258,6 +316,7 @@ def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNo
         supports_attach=info is None or info.knows_attach,
         availability=inputs.record.availability,
         not_ready_reason=inputs.not_ready_reason,
+        host_load=inputs.host_load,
     )
 
 
@@ -286,11 +345,14 @@ def _running_tasks(snapshot: Snapshot, assignment: Assignment | None) -> Sequenc
                 tuple(devices.get((service, revision), ())),
                 is_pinned_by_volume=_has_pinning_mount(spec),
                 stopping_count=ending[(service, revision)],
+                estimated_need=find_need(snapshot, service, spec),
             )
         )
     return shares
 
 
 def _has_pinning_mount(spec: ServiceSpec) -> bool:
-    mounts = spec.task.container.mounts
-    return any(mount.kind in _PINNING_MOUNT_KINDS and mount.source for mount in mounts)
+    return any(
+        mount.kind in _PINNING_MOUNT_KINDS and mount.source and mount.source not in _TIME_ZONE_FILES
+        for mount in spec.task.container.mounts
+    )

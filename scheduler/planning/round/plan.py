@@ -108,6 +108,7 @@ def plan_round(
             begins: Sequence[CreateTask | MoveTask],
         ) -> tuple[list[TaskGroup], PlacementResult]:
             groups = with_leaving_tasks(build_task_groups(snapshot, begins), plan, held)
+            groups = _with_vacated_nodes(groups, plan, observed)
             return groups, drop_unplaced_rebalancing_moves(place(view, groups), begins)
 
         homes = anonymous_volume_nodes(snapshot, observed, plan)
@@ -167,6 +168,25 @@ def with_leaving_tasks(
         else group
         for group in groups
     ]
+
+
+def _with_vacated_nodes(
+    groups: list[TaskGroup], plan: Plan, observed: ObservedState
+) -> list[TaskGroup]:
+    """Return the groups with the nodes that the stop gate has expected their tasks on."""
+    vacated = {a.slot: a.node_id for a in plan.actions if isinstance(a, ForgetTask)}
+    if not vacated:
+        return groups
+    prepared: defaultdict[ServiceKey, set[NodeId]] = defaultdict(set)
+    for need, check in (observed.image_checks or {}).items():
+        if not (check.failure or need.after_unix_s or need.role_of):
+            prepared[need.service].add(need.node_id)
+    result = []
+    for group in groups:
+        nodes = tuple(vacated[slot] for slot in group.slots if slot in vacated)
+        others = tuple(sorted(prepared[group.service].difference(nodes)))
+        result.append(replace(group, stopped_on=nodes, prepared_nodes=others) if nodes else group)
+    return result
 
 
 def _limit_steps(

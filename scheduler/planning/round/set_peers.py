@@ -22,7 +22,11 @@ def add_set_peers(snapshot: Snapshot, groups: list[TaskGroup]) -> list[TaskGroup
         sharing = group.colocation_group.tasks if group.colocation_group else ()
         for key in () if group.pinned_to else (group.service, *(task[0] for task in sharing)):
             member_set = find_set(snapshot, key)
-            if member_set and len(member_set.members) <= SPREAD_MEMBERS_MAX:
+            if (
+                member_set
+                and not member_set.is_presumed
+                and len(member_set.members) <= SPREAD_MEMBERS_MAX
+            ):
                 sets[index] = member_set
                 companions[key] |= {group.service} - {key}
                 break

@@ -15,13 +15,14 @@ How much of a move happens in one round:
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import repeat, starmap
 from typing import NamedTuple, TypeAlias, assert_never
 
 from dray.model import Epoch, NodeCondition, SlotKey, TaskAssignment, UpdateOrder
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.placement import PlacementResult
+from dray.scheduler.planning.placement.result import NodeChoice
 from dray.scheduler.planning.reconcile import (
     Action,
     ActionReason,
@@ -74,11 +75,13 @@ class AssignmentStep:
         action: The action that they carry out.
         edits: Changes of the assignments of one or two nodes.
         volume_pins: Volumes that are pinned with it, by key: new ones, and those that start empty.
+        node_choice: What decided the node of a new task.
     """
 
     action: Action
     edits: tuple[AssignmentEdit, ...]
     volume_pins: tuple[tuple[str, VolumePin], ...] = ()
+    node_choice: NodeChoice | None = field(default=None, compare=False)
 
     @property
     def node_ids(self) -> tuple[NodeId, ...]:
@@ -143,7 +146,9 @@ def build_steps(
                     pins = _claim_new_volume_pins(
                         snapshot, action.pins, node_id, pinned, now_unix_s
                     )
-                    steps.append(AssignmentStep(action, edits, pins))
+                    steps.append(
+                        AssignmentStep(action, edits, pins, target.choice if target else None)
+                    )
             case _:
                 assert_never(action)
     return steps
@@ -154,14 +159,15 @@ class _PlacementTarget(NamedTuple):
 
     node_id: NodeId
     gpu_ids: tuple[str, ...] = ()
+    choice: NodeChoice | None = None
 
 
 def _targets_by_slot(placement: PlacementResult) -> dict[SlotKey, _PlacementTarget]:
     targets: dict[SlotKey, _PlacementTarget] = {}
     for group in placement.groups:
         devices = group.gpu_ids or repeat(())
-        pairs = zip(group.node_ids, devices, strict=False)  # as many as there are nodes
-        targets.update(zip(group.slots, starmap(_PlacementTarget, pairs), strict=True))
+        rows = zip(group.node_ids, devices, group.choices or repeat(None), strict=False)
+        targets.update(zip(group.slots, starmap(_PlacementTarget, rows), strict=True))
     return targets
 
 

@@ -158,6 +158,7 @@ def _operations_for_change(snapshot: Snapshot, change: VerdictChange) -> list[Op
                 KeyKind.REVISION,
                 KeyKind.CONTENT,
                 KeyKind.SCALING,
+                KeyKind.USAGE,
             )  # its next revisions begin at 1
             below = tuple(prefix_of(kind, project) for kind in kinds)
             keys = sorted(key for key in snapshot.mod_revisions if key.startswith(below))

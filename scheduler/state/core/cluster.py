@@ -39,6 +39,7 @@ from dray.model import (
     TaskUsage,
 )
 from dray.names import NodeId, TaskId
+from dray.scheduler.planning.placement.needs import find_need
 from dray.scheduler.planning.reconcile import (
     AssignedTask,
     NodeObservation,
@@ -71,6 +72,7 @@ from dray.views import (
     JobResult,
     Node,
     Project,
+    ResourceEstimate,
     Rollout,
     RolloutState,
     Service,
@@ -484,6 +486,7 @@ class ClusterState:
             0 if is_rolling else self.count_failed_slots(key, tasks),
             blocked,
             ports.lacking_count,
+            ResourceEstimate(*find_need(self.snapshot, key, record.spec)[:3]),
         )
 
     def _blocked_update_reasons(self, key: ServiceKey, tasks: list[Task]) -> list[str]:

@@ -45,6 +45,11 @@ def _build_context(state: ClusterState, ids: IdFactory) -> PlanningContext:
 
 
 def _describe_set(context: PlanningContext, member_set: MemberSet) -> str:
+    if member_set.is_presumed:
+        return (
+            f"{member_set.format_members(member_set.members)} run the same program, and may share "
+            "a node. If they replicate each other, add `x-dray: {set: true}` to keep them apart"
+        )
     specs = {key: context.snapshot.services[key].spec for key in member_set.services}
     users = Counter(
         volume

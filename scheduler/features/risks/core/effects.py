@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from dray.cluster.memory import format_memory
 from dray.images import is_sent
 from dray.model import GLOBAL_KINDS, ServiceKey, SlotKey, VolumeLoss
 from dray.restic.location import parse_location
@@ -39,6 +40,7 @@ def describe_loss(base: Baseline, loss: Loss) -> Iterator[Risk | None]:
     for project in sorted(loss.rehearsal.failed_projects):
         effect = f"{project}: its failover cannot be planned"
         yield Risk(loss.name, UNKNOWN, "state", effect, "dray status", project)
+    yield from _describe_missing_memory(base, loss)
     by_service: defaultdict[ServiceKey, list[SlotKey]] = defaultdict(list)
     for slot in loss.stopped:
         by_service[slot.service_key].append(slot)
@@ -58,6 +60,23 @@ def describe_loss(base: Baseline, loss: Loss) -> Iterator[Risk | None]:
     for pin in (pin for node_id in sorted(loss.nodes) for pin in base.pins_by_node[node_id]):
         if pin.volume not in used:
             yield _describe_idle_volume(base, loss, pin)
+
+
+def _describe_missing_memory(base: Baseline, loss: Loss) -> Iterator[Risk]:
+    """Yield the services that restart on a node which lacks the memory that they have used."""
+    placed, missing = loss.rehearsal.placed, loss.missing_memory
+    slots: defaultdict[ServiceKey, list[SlotKey]] = defaultdict(list)
+    for slot in sorted(slot for slot, node_id in placed.items() if node_id in missing):
+        slots[slot.service_key].append(slot)
+    fix = f"add a node or memory: at least {format_memory(sum(missing.values()))}"
+    for key, at_risk in slots.items():
+        node_id = placed[at_risk[0]]
+        effect = (
+            f"{service_display_name(key)} may be killed for memory: it restarts on "
+            f"{base.context.node_name(node_id)}, which would lack {format_memory(missing[node_id])}"
+        )
+        severity = DEGRADED if len(at_risk) < len(base.serving[key]) else OUTAGE
+        yield Risk(loss.name, severity, "capacity", effect, fix, key.project, (key.service,))
 
 
 def _describe_service(base: Baseline, loss: Loss, slots: Sequence[SlotKey]) -> Risk | None:

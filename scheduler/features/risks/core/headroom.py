@@ -6,12 +6,13 @@ as many such places as there are lost tasks, placement refuses none.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Set
+from collections.abc import Collection, Mapping, Set
 
 from dray.model import ServiceKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement import PlacementView, TaskGroup
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
+from dray.scheduler.planning.placement.columns.room import MEMORY
 from dray.scheduler.planning.placement.conditions import evaluate_affinities
 from dray.scheduler.planning.placement.placement_state import PlacementState
 
@@ -31,6 +32,18 @@ class Headroom:
             self._eligible[group.service] = mask & of_others.allowed_nodes if of_others else mask
         return self._eligible[group.service]
 
+    def find_missing_memory(self, added_bytes: Mapping[NodeId, int]) -> dict[NodeId, int]:
+        """Return what nodes would lack at their tasks' measured peaks, with these amounts more."""
+        view, missing = self._view, {}
+        for node_id, size in added_bytes.items():
+            if (
+                lack := min(
+                    size, size - view.nodes[view.row_by_node_id[node_id]].spare_memory_bytes
+                )
+            ) > 0:
+                missing[node_id] = lack
+        return missing
+
     def fits_all(self, groups: Collection[TaskGroup], count: int, lost: Set[NodeId]) -> bool:
         """Return whether so many tasks of these services certainly fit; False: plan them."""
         view, requests = self._view, [self._state.request_for(group) for group in groups]
@@ -39,6 +52,10 @@ class Headroom:
         largest = np.max([request.amounts for request in requests], axis=0)
         places = (view.free[:, largest > 0] // largest[largest > 0]).min(axis=1).clip(0, count)
         places *= view.accepts_new
+        if any(request.need.peak_bytes for request in requests):  # so that none runs out of memory
+            room = view.room[:, MEMORY] // max(request.need.memory_bytes for request in requests)
+            places = np.minimum(places, room.clip(0, count).astype(np.int64))
+            places *= ~view.is_under_pressure
         places[[view.row_by_node_id[node_id] for node_id in lost]] = 0
         for group in groups:
             usable = places[self._find_eligible_nodes(group)]

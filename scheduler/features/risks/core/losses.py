@@ -31,6 +31,7 @@ from dray.scheduler.features.volumes.core.health import explain_no_failover
 from dray.scheduler.nodes.core.image_sources import can_copy_by_name
 from dray.scheduler.planning.placement import PlacementRules, TaskGroup
 from dray.scheduler.planning.placement.conditions import RESOURCE_SHORTAGE_REASONS
+from dray.scheduler.planning.placement.needs import find_need
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.volumes import (
     VOLUME_LOSS_GRACE_S,
@@ -95,7 +96,10 @@ class Baseline:
             record = self.get_target(key)
             image = record.local_image_names[0]
             if self._is_plain(key, record):
-                self.plain_groups[key] = TaskGroup(key, record.spec, (), record.spec.mode.replicas)
+                need = find_need(self.snapshot, key, record.spec)
+                self.plain_groups[key] = TaskGroup(
+                    key, record.spec, (), record.spec.mode.replicas, need=need
+                )
             for item in self.list_tasks(key):
                 self.tasks_by_node[item.node_id].append(item)
                 attempt = context.latest_attempt(item)
@@ -188,6 +192,7 @@ class Loss:
         obstacles: Why replicated volumes do not fail over.
         shortfall: The millicores and bytes of memory of all tasks that fit nowhere.
         crowded_out: One of them that lacks resources.
+        missing_memory: The bytes that nodes would lack for the measured peaks of their new tasks.
     """
 
     name: str
@@ -203,6 +208,7 @@ class Loss:
     obstacles: dict[VolumeKey, str] = field(default_factory=dict)
     shortfall: tuple[int, int] = (0, 0)
     crowded_out: SlotKey | None = None
+    missing_memory: dict[NodeId, int] = field(default_factory=dict)
 
 
 def plan_loss(base: Baseline, name: str, nodes: frozenset[NodeId]) -> Steps[Loss]:
@@ -227,6 +233,7 @@ def plan_loss(base: Baseline, name: str, nodes: frozenset[NodeId]) -> Steps[Loss
             loss.restarted.add(slot)
         else:
             loss.without_image.add(slot)
+    loss.missing_memory = _find_missing_memory(base, loss)
     unplaced = rehearsal.missing & rehearsal.refusals.keys()
     sizes = [base.get_target(slot.service_key).spec.task.reservations for slot in unplaced]
     loss.shortfall = sum(r.cpu_millis for r in sizes), sum(r.memory_bytes for r in sizes)
@@ -242,6 +249,18 @@ def plan_loss(base: Baseline, name: str, nodes: frozenset[NodeId]) -> Steps[Loss
         and record.spec.mode.kind not in JOB_KINDS
     }
     return loss
+
+
+def _find_missing_memory(base: Baseline, loss: Loss) -> dict[NodeId, int]:
+    added: Counter[NodeId] = Counter()
+    for slot, node_id in loss.rehearsal.placed.items() if base.snapshot.usage else ():
+        key = slot.service_key
+        if all(
+            item.node_id != node_id
+            for item in base.context.assigned_tasks.get(key, {}).get(slot.slot, ())
+        ):
+            added[node_id] += find_need(base.snapshot, key, base.get_target(key).spec).peak_bytes
+    return base.headroom.find_missing_memory(added) if added else {}
 
 
 def _list_exposed_slots(base: Baseline, loss: Loss) -> Iterator[SlotKey]:

@@ -75,17 +75,19 @@ def _list_candidates(
     """Return the nodes that could become a holder beside the chosen ones, best first."""
     zones = {view.zone_of(node) for node in (group.node_id, *chosen)}
     peers = {node for key in group.services for node in list_peer_nodes(view.snapshot, key)}
-    candidates = (
+    candidates = [
         node
         for node in view.snapshot.nodes
         if node != group.node_id and node not in excluded
         if not (view.explain_unavailable(node) or view.explain_ineligible(group, node))
-    )
+    ]
+    full = view.find_full_nodes(group) if len(candidates) > 1 else set()
     return sorted(
         candidates,
         key=lambda node: (
             node in peers,
             view.zone_of(node) in zones,
+            node in full,
             load_by_node.get(node, 0),
             view.name_of(node),
         ),

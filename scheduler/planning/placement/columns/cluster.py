@@ -16,6 +16,9 @@ from dray.model import (
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cache import NodeAttributes, ViewCache
+from dray.scheduler.planning.placement.columns.room import (
+    compute_room,
+)
 from dray.scheduler.planning.placement.node import (
     BUILTIN_RESOURCE_NAMES,
     HostPortRange,
@@ -68,6 +71,8 @@ class PlacementView:
         task_counts_by_kind: Number of running tasks of each kind.
         task_count: Number of all running tasks.
         attributes: The node attributes that constraints and taints test, as columns.
+        room: float64[n_nodes, 2], CPU and memory; see `room.py`.
+        is_under_pressure: bool[n_nodes], the nodes that are out of memory.
         cache: The cache shared with the views that this one was derived from.
         cache_position: The index of this view in that cache's sequence of views.
         tasks_changed_since_cached: Tasks added or removed since the cache was created.
@@ -90,6 +95,8 @@ class PlacementView:
     task_counts_by_kind: Mapping[TaskKind, int]
     task_count: int
     attributes: NodeAttributes
+    room: NDArray[np.float64]
+    is_under_pressure: NDArray[np.bool_]
     cache: ViewCache = field(default_factory=ViewCache)
     cache_position: int = 0
     tasks_changed_since_cached: int = 0
@@ -146,6 +153,8 @@ def build_placement_view(
         totals.task_counts_by_kind,
         totals.task_count,
         NodeAttributes(held),
+        compute_room(ordered, columns.capacity),
+        np.array([node.host_load.is_under_pressure for node in ordered], dtype=np.bool_),
     )
 
 
@@ -177,10 +186,11 @@ def update_placement_view(
         cache, position = view.cache.record_update(
             view.cache_position, change.changed_rows, drift, view.task_count
         )
-    accepts_new = view.accepts_new.copy()
-    accepts_new[change.changed_rows] = [
-        change.nodes[row].is_schedulable for row in change.changed_rows
-    ]
+    rows = change.changed_rows
+    nodes = [change.nodes[row] for row in rows.tolist()]
+    accepts_new, is_under_pressure = view.accepts_new.copy(), view.is_under_pressure.copy()
+    accepts_new[rows] = [node.is_schedulable for node in nodes]
+    is_under_pressure[rows] = [node.host_load.is_under_pressure for node in nodes]
     recomputed = [change.nodes[row] for row in change.rows_to_recompute]
     capacity, free, gpu_free, gpu_model = _recompute_rows(view, change.free, recomputed)
     totals = change.totals
@@ -202,6 +212,8 @@ def update_placement_view(
         totals.task_counts_by_kind,
         totals.task_count,
         view.attributes if change.has_same_attributes else NodeAttributes(change.nodes),
+        _with_replaced_rows(view.room, rows, compute_room(nodes, capacity[rows])),
+        is_under_pressure,
         cache,
         position,
         drift if position else 0,

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+import enum
+from collections.abc import Hashable, Mapping, Set
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -20,12 +21,29 @@ from dray.model import (
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import PlacementView, reservation_row
+from dray.scheduler.planning.placement.columns.room import (
+    RoomRule,
+)
 from dray.scheduler.planning.placement.eligibility import attribute_reader
+from dray.scheduler.planning.placement.needs import Need, estimate_need
 from dray.scheduler.planning.placement.node import HostPortRange, host_ports, task_kind_of
 from dray.scheduler.planning.placement.result import RefusalReason
 
 GPU_MODELS_MAX: Final = 62
 """GPU models that the score distinguishes; further ones count as the last."""
+
+
+class Scoring(enum.Enum):
+    """How nodes are ranked for a task."""
+
+    PACK = enum.auto()
+    """By price, then by the bin-packing score."""
+    SPREAD = enum.auto()
+    """By the share of CPU and memory that is left."""
+    LOAD = enum.auto()
+    """By `score_load`."""
+    PRICE_AND_LOAD = enum.auto()
+    """The default without reservations: an estimate is too uncertain to pack by unasked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,13 +87,19 @@ class TaskGroup:
         slots: Slots that need a node, in order.
         replicas_wanted: All tasks that the service will have when everything is placed.
         pinned_to: The only possible node (it has a volume's data), or None.
-        project_policy: Stands for the service's policy INHERIT; INHERIT here means BINPACK.
+        project_policy: Stands for the service's policy INHERIT.
         gang_name: Groups with the same name are placed together or not at all; empty: no gang.
         leaving_task_nodes: Nodes of the service's tasks that end or are replaced by these ones:
             they do not count when replicas are kept apart.
         colocation_group: The tasks that it shares a node with, or None.
         allowed_nodes: The only possible nodes (they have mounted its network data), or None.
         peers: The services of the set that it, or its co-location group, is kept apart from.
+        need: What each task needs by its service's history; None: there is none.
+        colocation_bytes: The memory that all tasks of its co-location group need.
+        room_rule: The weakest rule that it accepts; only an optional move insists on room.
+        stopped_on: The nodes of the tasks that stop for these; each keeps its room for a successor.
+        prepared_nodes: Further nodes that have fetched the image for such a successor.
+        data_nodes: If it creates unreplicated data: the nodes with such data, by project.
     """
 
     service: ServiceKey
@@ -89,6 +113,12 @@ class TaskGroup:
     colocation_group: ColocationGroup | None = None
     allowed_nodes: frozenset[NodeId] | None = None
     peers: tuple[SetPeer, ...] = ()
+    need: Need | None = None
+    colocation_bytes: int = 0
+    room_rule: RoomRule = RoomRule.ANY
+    stopped_on: tuple[NodeId, ...] = ()
+    prepared_nodes: tuple[NodeId, ...] = ()
+    data_nodes: Mapping[str, Set[NodeId]] | None = field(default=None, hash=False)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -102,7 +132,7 @@ class TaskRequest:
         requested_columns: Resources of which it takes some; that of tasks is always among them.
         demand: The same for the score and the choice of devices.
         allowed_gpu_models: bool[n_models], the usable models; None: any.
-        policy: BINPACK or SPREAD.
+        need_row: float64[2], the CPU and memory of `need`.
         required_host_ports: Ports of the node.
         unsatisfiable_reasons: Reasons why no node can take it.
         attribute_mask_key: Key of its conditions on nodes' attributes.
@@ -116,7 +146,9 @@ class TaskRequest:
     demand: TaskDemand
     gpu: GpuRequest | None
     allowed_gpu_models: NDArray[np.bool_] | None
-    policy: PackingPolicy
+    scoring: Scoring
+    need: Need
+    need_row: NDArray[np.float64]
     required_host_ports: tuple[HostPortRange, ...]
     affinities: tuple[Affinity, ...]
     unsatisfiable_reasons: tuple[RefusalReason, ...]
@@ -125,17 +157,13 @@ class TaskRequest:
 
 
 def build_request(
-    view: PlacementView, spec: ServiceSpec, project_policy: PackingPolicy
+    view: PlacementView, spec: ServiceSpec, project_policy: PackingPolicy, need: Need | None = None
 ) -> TaskRequest:
     """Return the requests of a service's tasks."""
     reservations = spec.task.reservations
     amounts = reservation_row(reservations, view.resource_names)
     gpu = reservations.gpu
-    policy = spec.dray.policy
-    if policy is PackingPolicy.INHERIT:
-        policy = project_policy
-    if policy is PackingPolicy.INHERIT:
-        policy = PackingPolicy.BINPACK
+    scoring, need = _choose_scoring(spec, project_policy), need or estimate_need(spec)
     image_platform = spec.task.container.image.platform
     refused = _unsatisfiable_reasons(view, spec)
     fixed = (
@@ -158,12 +186,25 @@ def build_request(
         np.array([model in models for model in view.gpu_model_names], dtype=np.bool_)
         if models
         else None,
-        policy,
+        scoring,
+        need,
+        np.array(need[:2], dtype=np.float64),
         tuple(host_ports(spec)),
         _affinity_rules(spec),
         refused,
         fixed,
-        (fixed, task_kind_of(reservations), policy),
+        (fixed, task_kind_of(reservations), scoring, None if scoring is Scoring.PACK else need[:2]),
+    )
+
+
+def _choose_scoring(spec: ServiceSpec, project_policy: PackingPolicy) -> Scoring:
+    policy = project_policy if spec.dray.policy is PackingPolicy.INHERIT else spec.dray.policy
+    reserved = spec.task.reservations
+    is_reserved = reserved.memory_bytes or reserved.gpu or reserved.generic
+    if policy is PackingPolicy.SPREAD:
+        return Scoring.SPREAD if is_reserved else Scoring.LOAD
+    return (
+        Scoring.PACK if is_reserved or policy is PackingPolicy.BINPACK else Scoring.PRICE_AND_LOAD
     )
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.model import ServiceKey, ServiceModeKind, ServiceSpec, SlotKey
@@ -22,6 +22,9 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import PlacementView
 from dray.scheduler.planning.placement.columns.request import TaskGroup
+from dray.scheduler.planning.placement.columns.room import (
+    RoomRule,
+)
 from dray.scheduler.planning.placement.fill import place_group, replicas_per_node_target
 from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
 from dray.scheduler.planning.placement.placement_state import PlacementState
@@ -62,6 +65,7 @@ class _Balancer:
         self._view = view
         self._placement_state = PlacementState(view)
         self._movable_tasks_by_node = [_movable_tasks(node, unmovable) for node in view.nodes]
+        self._tasks_by_service = {t.service: t for node in view.nodes for t in node.running_tasks}
         self._services_with_data = {
             tasks.service
             for node in view.nodes
@@ -69,6 +73,7 @@ class _Balancer:
             if tasks.can_move_with_data
         }
         self._capacity = view.capacity[:, :2].astype(np.float64)
+        self._capacity -= np.array([n.host_load[:2] for n in view.nodes]).reshape(-1, 2)
         self._capacity[~view.accepts_new] = np.inf  # neither a source nor a target
         self._used_resources = np.array(
             [_used_cpu_and_memory(node) for node in view.nodes]
@@ -121,7 +126,7 @@ class _Balancer:
                 keeps_apart = counts + 1 <= max(
                     replicas_per_node_target(spec.mode.replicas), int(counts[source])
                 )
-                allowed = (loads + self._task_load_by_node(spec) <= load_max) & (
+                allowed = (loads + self._task_load_by_node(service) <= load_max) & (
                     keeps_apart | (spec.mode.replicas <= 1)
                 )
                 move = self._try_move(service, source, allowed)
@@ -146,9 +151,10 @@ class _Balancer:
         emptiest = int(np.where(self._view.accepts_new, loads, np.inf).argmin())
         ranked = []
         for service in self._movable_tasks_by_node[source]:
-            load = self._task_load_by_node(self._service_spec(service))
-            after = max(loads[source] - load[source], loads[emptiest] + load[emptiest])
-            if load[source] >= self._load_reduction_min:
+            left = self._used_resources[source] - _weigh(self._tasks_by_service[service])
+            relieved = (left / np.maximum(self._capacity[source], 1)).max()
+            after = max(relieved, loads[emptiest] + self._task_load_by_node(service)[emptiest])
+            if loads[source] - relieved >= self._load_reduction_min:
                 counts = self._placement_state.replica_counts[service]
                 beside = counts.get(emptiest, 0) - counts.get(source, 0)
                 has_data = service in self._services_with_data
@@ -164,7 +170,9 @@ class _Balancer:
         rows = np.flatnonzero(allowed)
         rows = rows[np.argsort(self.load_by_node()[rows], kind="stable")]
         group = self._task_group_by_service.get(service) or build_replacement_group(
-            service, self._service_spec(service), 1
+            replace(self._tasks_by_service[service], spec=self._service_spec(service)),
+            1,
+            RoomRule.MEMORY,
         )
         self._task_group_by_service[service] = group
         for count in dict.fromkeys(
@@ -185,7 +193,7 @@ class _Balancer:
     def _record_move(self, group: TaskGroup, source: int, target: int) -> None:
         """Count a task on its new node, and no longer on the old one."""
         self._placement_state.release_task(group, source)
-        amounts = np.array(group.spec.task.reservations.counted)
+        amounts = np.array(_weigh(self._tasks_by_service[group.service]))
         self._used_resources[source] -= amounts
         self._used_resources[target] += amounts
         movable = self._movable_tasks_by_node[source]
@@ -197,9 +205,9 @@ class _Balancer:
     def _service_spec(self, service: ServiceKey) -> ServiceSpec:
         return self._view.services[service]
 
-    def _task_load_by_node(self, spec: ServiceSpec) -> NDArray[np.float64]:
+    def _task_load_by_node(self, service: ServiceKey) -> NDArray[np.float64]:
         """Return what one task adds to the load of each node, at most: float64[n_nodes]."""
-        amounts = np.array(spec.task.reservations.counted, dtype=np.float64)
+        amounts = np.array(_weigh(self._tasks_by_service[service]), dtype=np.float64)
         added: NDArray[np.float64] = (amounts / np.maximum(self._capacity, 1)).max(axis=1)
         return added
 
@@ -231,9 +239,16 @@ def _movable_tasks(
     }
 
 
+def _weigh(tasks: RunningTasks) -> tuple[int, int]:
+    """Return a task's CPU and memory in a load. The least CPU makes idle tasks count too."""
+    need, (cpu_millis, memory_bytes) = tasks.need, tasks.reservations.counted
+    memory_bytes = memory_bytes if tasks.reservations.memory_bytes else 0
+    return max(need.cpu_millis, cpu_millis), max(need.memory_bytes, memory_bytes)
+
+
 def _used_cpu_and_memory(node: PlacementNode) -> tuple[int, int]:
     """Return the CPU and memory that a node's tasks count toward its load."""
-    used = [(tasks.count, tasks.reservations.counted) for tasks in node.running_tasks]
+    used = [(tasks.count, _weigh(tasks)) for tasks in node.running_tasks]
     return (
         sum(count * amounts[0] for count, amounts in used),
         sum(count * amounts[1] for count, amounts in used),
@@ -267,19 +282,21 @@ def is_movable(tasks: RunningTasks, unmovable: AbstractSet[ServiceKey]) -> bool:
     return spec.mode.kind is ServiceModeKind.REPLICATED and tasks.service not in unmovable
 
 
-def node_loads(cluster: PlacementView, free: NDArray[np.int64]) -> NDArray[np.float64]:
-    """Return the larger of each node's reserved shares of CPU and memory: float64[n_nodes]."""
+def node_loads(cluster: PlacementView, room: NDArray[np.float64]) -> NDArray[np.float64]:
+    """Return the larger of each node's needed shares of CPU and memory: float64[n_nodes]."""
     capacity = cluster.capacity[:, :2].astype(np.float64)
-    used = capacity - free[:, :2]
+    used = capacity - room
     shares: NDArray[np.float64] = np.divide(
         used, capacity, out=np.zeros_like(used), where=capacity > 0
     ).max(axis=1, initial=0.0)
     return shares
 
 
-def build_replacement_group(service: ServiceKey, spec: ServiceSpec, count: int) -> TaskGroup:
+def build_replacement_group(tasks: RunningTasks, count: int, rule: RoomRule) -> TaskGroup:
     """Return a group of successors of running tasks; the numbers of its slots are arbitrary."""
+    service, spec = tasks.service, tasks.spec
+    assert spec is not None
     slots = tuple(
         SlotKey(service.project, service.service, number) for number in range(1, count + 1)
     )
-    return TaskGroup(service, spec, slots, spec.mode.replicas + 1)
+    return TaskGroup(service, spec, slots, spec.mode.replicas + 1, need=tasks.need, room_rule=rule)

@@ -29,6 +29,9 @@ from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cache import ViewCache
 from dray.scheduler.planning.placement.columns.cluster import PlacementView, update_placement_view
+from dray.scheduler.planning.placement.columns.room import (
+    RoomRule,
+)
 from dray.scheduler.planning.placement.fill import replicas_per_domain_max
 from dray.scheduler.planning.placement.moves.balancing import (
     BENEFIT_TO_DISRUPTION_RATIO_MIN,
@@ -39,7 +42,6 @@ from dray.scheduler.planning.placement.moves.balancing import (
     plan_balancing_moves,
 )
 from dray.scheduler.planning.placement.node import PlacementNode, RunningTasks
-from dray.scheduler.planning.placement.placement_state import PlacementState
 from dray.scheduler.planning.placement.result import PlacedGroup
 from dray.scheduler.planning.placement.solve import place
 
@@ -131,7 +133,7 @@ def plan_consolidation(
         for row in _node_indexes_worth_emptying(prices, tasks)
         if _can_empty_node(cluster.nodes[row], unmovable)
     ]
-    loads = node_loads(cluster, cluster.free)
+    loads = node_loads(cluster, cluster.room)
     orders: list[Callable[[int], tuple[float, float]]] = [
         lambda row: (float(tasks[row]), float(loads[row])),
         lambda row: (float(loads[row]), float(tasks[row])),
@@ -147,7 +149,7 @@ def plan_consolidation(
             key=lambda plan: plan.preference_key,
         )
     emptied = tuple(cluster.nodes[row].node_id for row in sorted(best.emptied_rows))
-    after = node_loads(cluster, _free_capacity_after_moves(cluster, best.moves))
+    after = node_loads(cluster, _compute_room_after(cluster, best.moves))
     return best.moves, emptied, (float(loads.max(initial=0.0)), float(after.max(initial=0.0)))
 
 
@@ -225,15 +227,16 @@ class _ConsolidationSearch:
         ]
         sources: dict[tuple[ServiceKey, int], list[NodeId]] = {}
         specs: dict[tuple[ServiceKey, int], ServiceSpec] = {}
+        shares: dict[tuple[ServiceKey, int], RunningTasks] = {}
         for row in sorted(closing):
             node = cluster.nodes[row]
             for tasks in _tasks_to_move(node):
                 assert tasks.spec is not None
                 key = (tasks.service, id(tasks.spec))  # revisions of a service are moved apart
                 sources.setdefault(key, []).extend([node.node_id] * tasks.count)
-                specs[key] = tasks.spec
+                specs[key], shares[key] = tasks.spec, tasks
         groups = [
-            build_replacement_group(key[0], specs[key], len(listed))
+            build_replacement_group(shares[key], len(listed), RoomRule.CPU_AND_MEMORY)
             for key, listed in sources.items()
         ]
         result = place(update_placement_view(cluster, cordoned), groups)
@@ -283,17 +286,11 @@ def _emptiable_nodes_upper_bound(cluster: PlacementView, tasks: NDArray[np.int64
     return max(len(in_use) - needed, 0)
 
 
-def _free_capacity_after_moves(cluster: PlacementView, moves: Iterable[Move]) -> NDArray[np.int64]:
-    """Return the free amounts after the moves."""
-    state = PlacementState(cluster)
+def _compute_room_after(cluster: PlacementView, moves: Iterable[Move]) -> NDArray[np.float64]:
+    room, rows = cluster.room.copy(), cluster.row_by_node_id
     for move in moves:
-        source, target = (
-            cluster.row_by_node_id[move.from_node],
-            cluster.row_by_node_id[move.to_node],
-        )
-        running = cluster.nodes[source].running_tasks
-        spec = next(tasks.spec for tasks in running if tasks.service == move.service and tasks.spec)
-        request = state.request_for(build_replacement_group(move.service, spec, 1))
-        state.capacity_table.free[source] += request.amounts
-        state.capacity_table.free[target] -= request.amounts
-    return state.capacity_table.free
+        running = cluster.nodes[rows[move.from_node]].running_tasks
+        need = next(tasks.need for tasks in running if tasks.service == move.service)
+        room[rows[move.from_node]] += need[:2]
+        room[rows[move.to_node]] -= need[:2]
+    return room

@@ -47,6 +47,7 @@ class MemberSet:
         name: Unique in the project.
         members: Two or more, sorted, including stopped ones.
         is_presumed: They may well be independent: nothing but their program connects them.
+            They stop one at a time, which costs little, but are not kept apart.
     """
 
     project: str
@@ -104,7 +105,8 @@ def list_member_pins(snapshot: Snapshot, member: SlotKey) -> list[VolumePin]:
 def list_peer_nodes(snapshot: Snapshot, key: ServiceKey) -> list[NodeId]:
     """Return the node with the data of each member that another service has in a service's set."""
     member_set = find_set(snapshot, key)
-    peers = (m for m in (member_set.members if member_set else ()) if m.service_key != key)
+    members = member_set.members if member_set and not member_set.is_presumed else ()
+    peers = (member for member in members if member.service_key != key)
     return [pin.node_id for peer in peers for pin in list_member_pins(snapshot, peer)[:1]]
 
 

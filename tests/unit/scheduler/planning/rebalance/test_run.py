@@ -147,7 +147,7 @@ def test_the_first_nodes_of_a_cluster_are_not_new() -> None:
     first = replace(a_cluster(settings=ON), moves=None)
     assert is_rebalancing_due(a_situation(first))
     found = step(a_situation(first)).record
-    assert found == MovesRecord(node_ids=(*OLD, node_id(3)))
+    assert found == MovesRecord(node_ids=(*OLD, node_id(3)), is_usage_reviewed=True)
 
 
 def test_off_says_nothing_and_a_service_may_differ_from_the_cluster() -> None:

@@ -1,0 +1,1 @@
+"""Measures what services use, and reports nodes that lack memory."""

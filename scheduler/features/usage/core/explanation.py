@@ -1,0 +1,67 @@
+"""Explains why a service's tasks are on their nodes, and how its resources suit its usage."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from dray.cluster.memory import MIB, format_memory
+from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
+from dray.names import slot_name
+from dray.scheduler.planning.placement.needs import MARGIN, WARM_UP_S
+from dray.scheduler.planning.placement.result import NODE_CHOICE_FIELD, NodeChoice
+from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.usage_records import UsageRecord
+from dray.views import Task
+
+EXPLAINED_TASKS_MAX: Final = 10
+_FAR_FACTOR: Final = 2
+_IDLE_LIMIT_FACTOR: Final = 10
+_NEAR_LIMIT_SHARE: Final = 0.9
+_MEMORY_GAP_MIN: Final = 64 * MIB
+_CPU_GAP_MIN_MILLIS: Final = 500
+
+
+def explain_nodes(snapshot: Snapshot, key: ServiceKey, tasks: Sequence[Task]) -> Iterator[str]:
+    """Yield why tasks got their nodes, as far as the events of their creation are still kept."""
+    if snapshot.services[key].spec.mode.kind in GLOBAL_KINDS:
+        return
+    shown = [task for task in tasks if task.task_id and not task.is_stopping][:EXPLAINED_TASKS_MAX]
+    prefix = f"{key.project}/{key.service}"
+    choices = {
+        fields.get("task_id"): NodeChoice.__members__.get(fields[NODE_CHOICE_FIELD].upper())
+        for events in snapshot.events.values()
+        for event in events
+        if event.subject.startswith(prefix) and NODE_CHOICE_FIELD in (fields := dict(event.fields))
+    }
+    for task in shown:
+        if choice := choices.get(task.task_id):
+            name = slot_name(key.service, task.slot.slot)
+            yield f"{name} was placed on {task.node_name}: {choice.value}"
+
+
+def advise_on_resources(spec: ServiceSpec, usage: UsageRecord | None) -> Iterator[str]:
+    """Yield the reservations and limits that are far from the measured peaks, or too close."""
+    if usage is None or not usage.days:
+        return
+    reserved, limits = spec.task.reservations, spec.task.container.limits
+    peak = max(day.memory_bytes for day in usage.days)
+    period = f"in {len(usage.days)} days" if len(usage.days) > 1 else "so far"
+    used, limit = f"it has used up to {format_memory(peak)} {period}", limits.memory_bytes or 0
+    if 0 < _NEAR_LIMIT_SHARE * limit <= peak:
+        yield f"its memory limit of {format_memory(limit)} is too low: {used}"
+    if 0 < MARGIN * reserved.memory_bytes < peak:
+        yield f"it reserves only {format_memory(reserved.memory_bytes)}, but {used}"
+    if usage.measured_s < WARM_UP_S:
+        return
+    if reserved.memory_bytes > max(_FAR_FACTOR * peak, peak + _MEMORY_GAP_MIN):
+        yield f"it reserves {format_memory(reserved.memory_bytes)}, far more than it needs: {used}"
+    if limit > _IDLE_LIMIT_FACTOR * max(peak, _MEMORY_GAP_MIN):
+        yield f"its memory limit of {format_memory(limit)} would stop a leak only late: {used}"
+    cpu = max(day.cpu_millis for day in usage.days)
+    used = f"it has used up to {cpu / 1000:.2f} {period}, averaged over five minutes"
+    low, high = sorted((cpu, reserved.cpu_millis))
+    if reserved.cpu_millis and high > max(_FAR_FACTOR * low, low + _CPU_GAP_MIN_MILLIS):
+        yield f"it reserves {reserved.cpu_millis / 1000:g} CPUs, but {used}"
+    if limits.cpu_millis and cpu >= _NEAR_LIMIT_SHARE * limits.cpu_millis:
+        yield f"its limit of {limits.cpu_millis / 1000:g} CPUs slows it down: {used}"

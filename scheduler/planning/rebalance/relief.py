@@ -1,0 +1,228 @@
+"""Chooses the tasks that leave a node under memory pressure.
+
+A task moves start-first, to a node that stays out of pressure with it. If there is none and a kill
+is near, any node will do that ends up clearly better off than the source is. A task moves at most
+once a day, so nothing goes back and forth, and a leak does not tour the cluster. A task that stays
+within its reservation is not moved.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dray.cluster.memory import free_memory_min, free_memory_target
+from dray.model import NodeCondition, NodeUsage, RebalanceMode, TaskAssignment
+from dray.names import NodeId
+from dray.scheduler.planning.placement import PlacementNode, PlacementView, RunningTasks
+from dray.scheduler.planning.placement.columns.arrays import np
+from dray.scheduler.planning.placement.columns.room import RoomRule
+from dray.scheduler.planning.placement.fill import place_group
+from dray.scheduler.planning.placement.moves.balancing import build_replacement_group, is_movable
+from dray.scheduler.planning.placement.needs import MARGIN
+from dray.scheduler.planning.placement.placement_state import PlacementState
+from dray.scheduler.planning.rebalance.moves import (
+    CONCURRENT_MOVES_MAX,
+    can_spare_task,
+    live_tasks_of_slot,
+    snapshot_after_moves,
+    unmovable_services,
+)
+from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
+from dray.scheduler.store.core.records import MovesRecord, RebalancingRecord, TaskMove
+
+TASK_REST_S: Final = 86_400.0
+NODE_REST_S: Final = 75.0  # after a move: the old task must exit, and kills are reported for 60 s
+# Available memory, in parts of `free_memory_min`:
+CRITICAL_LEVEL: Final = 0.5  # below this, a kill is near
+GAIN_LEVEL_MIN: Final = 0.2  # by this much a target must then stay above the source
+USEFUL_LEVEL_MIN: Final = 0.2  # a task that uses less is not worth a restart
+RELIEFS_MAX: Final = 1_000  # that are remembered
+
+
+@dataclass(frozen=True, slots=True)
+class _Candidate:
+    """A task that may leave, with what it uses now, or used when it was killed."""
+
+    task: TaskAssignment
+    share: RunningTasks
+    used_bytes: int
+    is_killed: bool
+
+
+def list_recent_reliefs(record: MovesRecord, now_unix_s: float) -> list[TaskMove]:
+    """Return the relieving moves whose tasks must not move again yet."""
+    recent = [move for move in record.reliefs if abs(now_unix_s - move.since_unix_s) < TASK_REST_S]
+    return recent[-RELIEFS_MAX:]
+
+
+def find_nodes_to_relieve(context: PlanningContext, record: MovesRecord) -> dict[NodeId, NodeUsage]:
+    """Return the nodes that are out of memory, and whose reports show all earlier moves."""
+    busy = {move.from_node for move in (record.run.moves if record.run else ())}
+    now_unix_s = context.now_unix_s
+    busy |= {m.from_node for m in record.reliefs if abs(now_unix_s - m.since_unix_s) < NODE_REST_S}
+    return {
+        node_id: node.usage
+        for node_id, node in context.observed.nodes.items()
+        if node.usage and node.usage.memory_missing_bytes > 0 and node_id not in busy
+        if node.condition is NodeCondition.READY and context.is_registered(node_id)
+    }
+
+
+def plan_relief(
+    context: PlanningContext, node_columns: ClusterViewBuilder, record: MovesRecord
+) -> list[TaskMove]:
+    """Return the moves to begin now, beside those in progress."""
+    nodes = find_nodes_to_relieve(context, record)
+    if not nodes:
+        return []
+    in_progress = record.run.moves if record.run else ()
+    snapshot = snapshot_after_moves(context.snapshot, in_progress)
+    planner = _Planner(context, node_columns.current_view(snapshot, context.observed), record)
+    moves = list(in_progress)
+    for node_id, usage in sorted(nodes.items(), key=lambda item: -item[1].memory_missing_bytes):
+        planner.relieve(node_id, usage, moves)
+    return moves[len(in_progress) :]
+
+
+class _Planner:
+    """The nodes' room and available memory while moves are chosen."""
+
+    def __init__(self, context: PlanningContext, view: PlacementView, record: MovesRecord) -> None:
+        self._context, self._view, self._state = context, view, PlacementState(view)
+        general = (context.snapshot.rebalancing or RebalancingRecord()).settings.mode
+        self._unmovable = unmovable_services(
+            context.snapshot,
+            context.observed,
+            lambda mode: (mode or general) is not RebalanceMode.OFF,
+        )
+        self._resting = {move.slot for move in list_recent_reliefs(record, context.now_unix_s)}
+        memory = [self._measure_memory(node) for node in view.nodes]
+        self._available_bytes, self._minimum_bytes, self._target_bytes = np.array(
+            [(free, free_memory_min(total), free_memory_target(total)) for free, total in memory],
+            dtype=np.float64,
+        ).T
+
+    def _measure_memory(self, node: PlacementNode) -> tuple[int, int]:
+        """Return a node's available and total memory."""
+        context = self._context
+        observation = context.node_observation(node.node_id)
+        if observation is None or (usage := observation.usage) is None or _has_run_out(usage):
+            return 0, 0
+        assignment = context.snapshot.assignments.get(node.node_id)
+        needs = {tasks.service: tasks.need for tasks in node.running_tasks}
+        # Tasks that are starting, or are on their way there, will need their estimates.
+        due_bytes = sum(t.count * needs[t.service].memory_bytes for t in node.running_tasks)
+        for task in assignment.tasks if assignment else ():
+            need, used = needs.get(task.slot.service_key), context.observed.usage.get(task.task_id)
+            attempt = context.observed.attempts.get(task.task_id)
+            if need and attempt and not task.stop and (used or attempt.exit_code == 0):
+                is_new = abs(context.now_unix_s - attempt.started_unix_s) < NODE_REST_S
+                growth = need.peak_bytes - used.needed_bytes if used and is_new else 0
+                due_bytes -= need.memory_bytes - max(0, growth)
+        total = usage.memory_total_bytes or node.capacity.memory_bytes
+        return total - usage.memory_bytes - max(0, due_bytes), total
+
+    def relieve(self, node_id: NodeId, usage: NodeUsage, moves: list[TaskMove]) -> None:
+        """Add the moves that free what a node is missing, as far as there are any."""
+        minimum = max(1, free_memory_min(usage.memory_total_bytes))
+        missing_bytes = usage.memory_missing_bytes
+        available = free_memory_target(usage.memory_total_bytes) - missing_bytes
+        candidates = self._list_candidates(node_id, usage)
+        available += self._add_moves(node_id, candidates, missing_bytes, None, moves)
+        if (missing_bytes := int(CRITICAL_LEVEL * minimum) - available) > 0:
+            level = max(0, available) / minimum + GAIN_LEVEL_MIN
+            self._add_moves(node_id, candidates, missing_bytes, level, moves)
+
+    def _add_moves(
+        self,
+        source: NodeId,
+        candidates: Sequence[_Candidate],
+        missing_bytes: int,
+        level: float | None,
+        moves: list[TaskMove],
+    ) -> int:
+        """Add moves to nodes that keep `level` (None: stay out of pressure); return the bytes."""
+
+        def rank(item: _Candidate) -> tuple[bool, bool, int]:
+            # A killed task is disrupted anyway. Then the smallest that is enough, or the largest.
+            surplus = item.used_bytes - missing_bytes
+            return not item.is_killed, surplus < 0, abs(surplus)
+
+        context, freed_bytes = self._context, 0
+        for candidate in sorted(candidates, key=rank):
+            if freed_bytes >= missing_bytes or len(moves) >= CONCURRENT_MOVES_MAX:
+                break
+            task = candidate.task
+            if task.slot not in self._resting and (
+                target := self._reserve_target(candidate, source, level, moves)
+            ):
+                moves.append(TaskMove(task.slot, task.task_id, source, target, context.now_unix_s))
+                self._resting.add(task.slot)
+                freed_bytes += candidate.used_bytes
+        return freed_bytes
+
+    def _list_candidates(self, node_id: NodeId, usage: NodeUsage) -> list[_Candidate]:
+        context, view = self._context, self._view
+        assignment = context.snapshot.assignments.get(node_id)
+        if assignment is None:
+            return []
+        shares = {t.service: t for t in view.nodes[view.row_by_node_id[node_id]].running_tasks}
+        killed = {k.task_id: k.used_bytes for k in usage.memory_kills if not k.is_over_limit}
+        candidates, stopping_bytes = [], 0
+        for task in assignment.tasks:
+            share, measured = (
+                shares.get(task.slot.service_key),
+                context.observed.usage.get(task.task_id),
+            )
+            used_bytes = max(measured.needed_bytes if measured else 0, killed.get(task.task_id, 0))
+            stopping_bytes += used_bytes * task.stop
+            live = live_tasks_of_slot(context, task.slot)
+            if share is None or task.stop or len(live) != 1:
+                continue
+            if not is_movable(share, self._unmovable) or context.has_reported_final_exit(live[0]):
+                continue
+            if task.task_id in killed:
+                candidates.append(
+                    _Candidate(task, share, used_bytes or share.need.memory_bytes, True)
+                )
+            elif used_bytes > share.reservations.memory_bytes:
+                candidates.append(_Candidate(task, share, used_bytes, False))
+        if stopping_bytes >= usage.memory_missing_bytes:
+            return []
+        size_min = USEFUL_LEVEL_MIN * free_memory_min(usage.memory_total_bytes)
+        small = [item.used_bytes for item in candidates if item.used_bytes < size_min]
+        if (
+            sum(small) >= usage.memory_total_bytes / 4 > 0
+        ):  # there are so many that they are a cause
+            size_min = max(small) / 2
+        return [item for item in candidates if item.is_killed or item.used_bytes >= size_min]
+
+    def _reserve_target(
+        self, candidate: _Candidate, source: NodeId, level: float | None, moves: Sequence[TaskMove]
+    ) -> NodeId | None:
+        """Place a successor; it needs available memory, and prefers room by the estimates."""
+        need, size = candidate.share.need, candidate.used_bytes
+        if level is None or candidate.is_killed:
+            size = max(int(MARGIN * size), 0 if need.is_guess else need.memory_bytes)
+        kept_bytes = self._target_bytes if level is None else level * self._minimum_bytes
+        allowed = self._available_bytes - size >= kept_bytes
+        allowed[self._view.row_by_node_id[source]] = False
+        if not allowed.any() or not (
+            candidate.is_killed or can_spare_task(self._context, moves, candidate.task.slot)
+        ):
+            return None
+        rule = RoomRule.NO_PRESSURE if level is None else RoomRule.ANY
+        group = build_replacement_group(candidate.share, 1, rule)
+        group = replace(group, need=need._replace(memory_bytes=size), leaving_task_nodes=(source,))
+        with self._state.restrict_to_nodes(self._state.request_for(group), allowed):
+            rows = place_group(self._state, group).node_rows
+        self._available_bytes[rows] -= size
+        return self._view.nodes[rows[0]].node_id if rows else None
+
+
+def _has_run_out(usage: NodeUsage) -> bool:
+    """Return whether a node's available memory may only be what a kill has freed."""
+    return any(not kill.is_over_limit for kill in usage.memory_kills)

@@ -1,0 +1,112 @@
+"""A node under memory pressure is relieved with few moves, or its shortage is reported."""
+
+from dataclasses import replace
+
+import pytest
+
+from dray.cluster.memory import GIB, MIB
+from dray.model import RebalanceMode, ResourceReservations, ServiceExtensions
+from dray.scheduler.planning.rebalance.node_autoscaling import NodeRecommender
+from dray.scheduler.planning.rebalance.shortages import list_shortages
+from dray.scheduler.store.core.records import RebalancingRecord
+from dray.views import RebalanceSettings
+from tests.builders import a_service
+from tests.usage_cluster import UsageCluster
+
+
+def _crowd(sizes, **options):
+    """Return three nodes of 10 GiB, with services of so many GiB on the first."""
+    cluster = UsageCluster(*[10 * GIB] * 3)
+    cluster.down = {2, 3}
+    cluster.deploy(*(a_service(name, **options) for name in sizes))
+    cluster.down, cluster.used = set(), {name: int(size * GIB) for name, size in sizes.items()}
+    return cluster
+
+
+def _list_moved(cluster):
+    return [move.slot.service for move in cluster.moves]
+
+
+def test_the_smallest_sufficient_task_leaves_and_nothing_else_moves():
+    """Its successor starts before it stops."""
+    cluster = _crowd({"large": 7, "medium": 2, "small": 0.3})
+    cluster.run(1200)
+    assert _list_moved(cluster) == ["medium"]
+    assert not list(list_shortages(cluster.snapshot, cluster.observed))
+    verbs = [e.message.split()[1] for e in cluster.events if e.subject == "shop/medium.1"]
+    assert verbs == ["starts", "moves", "stops"]
+
+
+def test_a_killed_task_leaves_instead_of_a_healthy_one():
+    """The node looks half empty after each kill."""
+    cluster = _crowd({"healthy": 2, "victim": 3})
+    cluster.killed = {"victim"}
+    cluster.run(20)
+    cluster.killed = set()
+    cluster.run(600)
+    assert _list_moved(cluster) == ["victim"]
+
+
+def test_a_busy_node_without_pressure_keeps_its_tasks():
+    """Two empty nodes are no reason to restart anything."""
+    cluster = _crowd({"a": 4, "b": 4.5})
+    cluster.run(600)
+    assert not cluster.moves
+
+
+@pytest.mark.parametrize(
+    ("options", "mode"),
+    [
+        ({"dray": ServiceExtensions(rebalance=RebalanceMode.OFF)}, RebalanceMode.ON),
+        ({}, RebalanceMode.OFF),
+        ({"dray": ServiceExtensions(unavailable_max=0)}, RebalanceMode.SUGGEST),
+        ({"dray": ServiceExtensions(singleton=True)}, RebalanceMode.SUGGEST),
+        ({"reservations": ResourceReservations(0, 4800 * MIB)}, RebalanceMode.SUGGEST),
+    ],
+)
+def test_tasks_that_must_stay_are_not_moved_and_the_shortage_is_reported(options, mode):
+    """By `rebalance: off`, a budget of 0, as singletons, or within their reservations."""
+    cluster = _crowd({"a": 4.625, "b": 4.625}, **options)
+    cluster.snapshot = replace(
+        cluster.snapshot, rebalancing=RebalancingRecord(RebalanceSettings(mode))
+    )
+    cluster.run(200)
+    assert not cluster.moves
+    (shortage,) = list_shortages(cluster.snapshot, cluster.observed)
+    assert shortage.missing_bytes == 512 * MIB
+
+
+def test_a_leak_moves_once_in_three_days_and_displaces_no_small_task():
+    """It starts small after each move or kill, and leaders change."""
+    cluster = _crowd({"leak": 0, "small": 0.05})
+    cluster.other[1] = 5 * GIB
+    for _ in range(72):
+        (node,), count = cluster.find_nodes("leak"), len(cluster.moves)
+        cluster.used["leak"] += 900 * MIB
+        cluster.killed = {"leak"} if cluster.measure(node) > 9.6 * GIB else set()
+        cluster.change_leader()
+        cluster.run(3600, 1800)
+        if cluster.killed or len(cluster.moves) > count:
+            cluster.used["leak"] = 0
+    assert _list_moved(cluster) == ["leak"]
+
+
+def test_without_room_anywhere_nothing_moves_and_a_node_is_requested():
+    """A move would only topple its target."""
+    cluster, recommender = _crowd({"a": 4.8, "b": 4.8}), NodeRecommender()
+    cluster.other[2] = cluster.other[3] = 6 * GIB
+    cluster.run(200)
+    assert not cluster.moves
+    assert recommender.next_recommendation(cluster.snapshot, cluster.observed, {}, 0) is None
+    request = recommender.next_recommendation(cluster.snapshot, cluster.observed, {}, 30)
+    assert request.wish == "more"
+    assert request.services[0]["estimated_memory_bytes"] > 4.8 * GIB
+
+
+@pytest.mark.parametrize(("large", "moved"), [(8.8, []), (9.4, ["small"])])
+def test_a_nearly_full_target_is_used_only_when_a_kill_is_near(large, moved):
+    """The target is then under pressure itself, and passes nothing on."""
+    cluster = _crowd({"large": large, "small": 0.5})
+    cluster.other[2] = cluster.other[3] = int(8.7 * GIB)
+    cluster.run(600)
+    assert _list_moved(cluster) == moved
