@@ -171,15 +171,15 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 def _list_nodes(_args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.views.lists import NodesView
-    from dray.cli.views.text import enum_name
+    from dray.cli.views.text import list_faults
 
     reply = context.call(lambda client: client.list_nodes())
     if reply.header.is_observed is False:
         context.warn("there is no leader, so the state of nodes is unknown")
     context.print_result(NodesView(reply.nodes))
     for node in reply.nodes:
-        for fault in node.faults:
-            context.warn(f"{node.record.name}: {enum_name(fault.kind)}: {fault.message}")
+        for name, message in list_faults(node).items():
+            context.warn(f"{node.record.name}: {name}: {message}")
     return ExitCode.CONVERGED
 
 

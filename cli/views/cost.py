@@ -1,7 +1,7 @@
 """Computes and formats each project's cost from the `price` labels of the nodes.
 
-A project pays for its share of each node that it runs on: the larger of its reserved shares of CPU
-and memory. Unreserved capacity is charged to no project.
+A project pays for its share of each node that it runs on: the larger of its shares of CPU and
+memory, reserved or estimated. The rest of a node is charged to no project.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from dray.cli.views.tables import Table
 from dray.model import ResourceReservations
+from dray.views import ResourceEstimate
 
 if TYPE_CHECKING:
     from dray.model import NodeCapacity, ServiceKey
@@ -98,11 +99,13 @@ def compute_costs(
     tasks: Iterable[Task],
     reservations: Mapping[ServiceKey, ResourceReservations],
     freed: Collection[str],
+    estimates: Mapping[ServiceKey, ResourceEstimate | None] | None = None,
 ) -> CostView:
     """Compute each project's cost. Nodes without a price cost nothing.
 
     Args:
         freed: The names of the nodes that are empty, or that rebalancing would empty.
+        estimates: What tasks need; an older scheduler has none.
     """
     nodes_by_id = {node.record.node_id: node for node in nodes}
     shares: dict[NodeId, dict[str, float]] = defaultdict(lambda: defaultdict(float))
@@ -111,8 +114,10 @@ def compute_costs(
         if node is None or node.info is None:
             continue
         reserved = reservations.get(task.slot.service_key, _NO_RESERVATIONS)
+        estimate = (estimates or {}).get(task.slot.service_key)
+        need = (estimate.cpu_millis, estimate.memory_bytes) if estimate else reserved.counted
         shares[node.record.node_id][task.slot.project] += _dominant_resource_share(
-            reserved, node.info.capacity
+            *need, node.info.capacity
         )
     projects: dict[str, tuple[int, float]] = {}
     for node_id, parts in shares.items():
@@ -127,9 +132,8 @@ def compute_costs(
     return CostView(projects, sum(prices.values()), spare)
 
 
-def _dominant_resource_share(reserved: ResourceReservations, capacity: NodeCapacity) -> float:
+def _dominant_resource_share(cpu_millis: int, memory_bytes: int, capacity: NodeCapacity) -> float:
     """Return the larger of a task's shares of CPU and memory."""
-    cpu_millis, memory_bytes = reserved.counted
     return max(
         cpu_millis / max(capacity.cpu_millis, 1), memory_bytes / max(capacity.memory_bytes, 1)
     )

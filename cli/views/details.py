@@ -14,6 +14,7 @@ from dray.cli.views.text import (
     enum_name,
     format_age,
     format_canary_requests,
+    format_cpu_millis,
     format_ports,
     format_size,
     format_slot_counts,
@@ -259,6 +260,7 @@ class ExplainView:
                 f"{explanation.summary}. {explanation.smallest_change}" for explanation in pending
             )
             lines += [problem for problem in service.problems if problem not in printed]
+        lines += [*self.reply.placements, *_estimate_lines(service), *self.reply.resource_advice]
         if self.reply.job is not None:
             lines += job_lines(self.reply.job)
         elif service is not None and service.is_converged and not (service.problems or pending):
@@ -318,7 +320,19 @@ class ExplainView:
                 for restart in self.reply.restarting
             ],
             "urls": [route.url for route in service.record.spec.dray.ingress] if service else [],
+            "estimate": asdict(service.estimate) if service and service.estimate else None,
+            "placements": list(self.reply.placements),
+            "resource_advice": list(self.reply.resource_advice),
         }
+
+
+def _estimate_lines(service: Service | None) -> list[str]:
+    estimate = service.estimate if service else None
+    if estimate is None or not estimate.peak_memory_bytes:
+        return []
+    source = f"measured peak: {format_size(estimate.peak_memory_bytes)}"
+    cpus, size = format_cpu_millis(estimate.cpu_millis), format_size(estimate.memory_bytes)
+    return [f"placement counts {cpus} CPUs and {size} for each task ({source})"]
 
 
 def _format_replaced_task(task: Task) -> str:

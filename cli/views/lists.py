@@ -18,6 +18,8 @@ from dray.cli.views.text import (
     format_reserved_cpu_and_memory,
     format_slot_counts,
     format_timestamp,
+    format_used_cpu_and_memory,
+    list_faults,
     pluralize,
     ports_to_json,
 )
@@ -102,11 +104,11 @@ class NodesView:
             (
                 *("NODE", "ROLE", "CONDITION", "AVAILABILITY", "ADDRESS"),
                 *(("PATH",) if has_paths else ()),
-                *("TASKS", "CPU RESERVED", "MEMORY RESERVED", "FAULTS"),
+                *("TASKS", "CPU RESERVED", "MEMORY RESERVED", "CPU USED", "MEMORY USED", "FAULTS"),
             ),
             tuple(self._table_row(node, has_paths=has_paths) for node in self.nodes),
             has_notes_column=True,
-            optional_columns=("ADDRESS", "ROLE"),
+            optional_columns=("CPU USED", "ADDRESS", "CPU RESERVED", "ROLE"),
         )
 
     def _table_row(self, node: Node, *, has_paths: bool) -> tuple[str, ...]:
@@ -120,7 +122,8 @@ class NodesView:
             *((describe_paths(node.paths),) if has_paths else ()),
             str(node.tasks),
             *format_reserved_cpu_and_memory(node.reserved, info.capacity if info else None),
-            ", ".join(enum_name(fault.kind) for fault in node.faults),
+            *format_used_cpu_and_memory(node),
+            ", ".join(list_faults(node)),
         )
 
     def to_json(self) -> object:
@@ -136,13 +139,15 @@ class NodesView:
                 "memory_bytes": usage.memory_bytes,
                 "disk_bytes": usage.disk_bytes,
                 "pids": usage.pids,
+                "other_cpu_millis": usage.other_cpu_millis,
+                "other_memory_bytes": usage.other_memory_bytes,
             }
         return {
             "id": node.record.node_id,
             "name": node.record.name,
             "address": info.advertise_address if info else "",
             "condition": enum_name(node.condition),
-            "faults": [enum_name(fault.kind) for fault in node.faults],
+            "faults": list(list_faults(node)),
             "availability": enum_name(node.record.availability),
             "labels": dict(node.record.labels),
             "capacity": capacity_to_json(info.capacity if info else None),

@@ -17,7 +17,7 @@ from dray.views.text import (
 
 if TYPE_CHECKING:
     from dray.model import NodeCapacity, PublishedPort
-    from dray.views import Rollout, Task
+    from dray.views import Node, Rollout, Task
 
 __all__ = [
     "CRASH_LOOP_LABEL",
@@ -27,10 +27,13 @@ __all__ = [
     "format_canary_requests",
     "format_cpu_millis",
     "format_ports",
+    "format_reserved",
     "format_reserved_cpu_and_memory",
     "format_size",
     "format_slot_counts",
     "format_timestamp",
+    "format_used_cpu_and_memory",
+    "list_faults",
     "pluralize",
     "ports_to_json",
     "rollout_to_json",
@@ -90,6 +93,29 @@ def format_reserved_cpu_and_memory(
     cpu_millis, memory_bytes = (part.cpu_millis, part.memory_bytes) if part else (0, 0)
     memory = f"{format_size(memory_bytes)} of {format_size(whole.memory_bytes)}"
     return f"{format_cpu_millis(cpu_millis)} of {format_cpu_millis(whole.cpu_millis)}", memory
+
+
+def list_faults(node: Node) -> dict[str, str]:
+    """Return the messages of a node's faults, by their names."""
+    faults = {enum_name(fault.kind): fault.message for fault in node.faults}
+    if node.usage and node.usage.memory_fault and node.condition.name == "READY":
+        faults["memory_pressure"] = node.usage.memory_fault
+    return faults
+
+
+def format_used_cpu_and_memory(node: Node) -> tuple[str, str]:
+    """Format what everything on a host uses; the last report of a lost node is not shown."""
+    if node.usage is None or node.condition.name not in ("READY", "ISOLATED"):
+        return "unknown", "unknown"
+    return format_cpu_millis(node.usage.cpu_millis), format_size(node.usage.memory_bytes)
+
+
+def format_reserved(node: Node) -> str:
+    """Format what a node's tasks reserve: "1.5 CPU, 2.0 GiB", or "none"."""
+    reserved = node.reserved
+    if reserved is None or not (reserved.cpu_millis or reserved.memory_bytes):
+        return "none"
+    return f"{format_cpu_millis(reserved.cpu_millis)} CPU, {format_size(reserved.memory_bytes)}"
 
 
 def rollout_to_json(rollout: Rollout | None) -> dict[str, object] | None:

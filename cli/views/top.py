@@ -12,7 +12,9 @@ from dray.cli.views.text import (
     enum_name,
     format_age,
     format_cpu_millis,
+    format_reserved,
     format_size,
+    list_faults,
     task_state_label,
 )
 from dray.views import SlotState
@@ -96,7 +98,7 @@ class TopState:
             self._nodes.values(), key=lambda node: (_is_healthy(node), node.record.name)
         )
         return Table(
-            ("NODE", "CONDITION", "CPU", "MEMORY", "TASKS"),
+            ("NODE", "CONDITION", "CPU", "MEMORY", "TASKS", "RESERVED"),
             tuple(_node_row(node) for node in ordered[:rows_max]),
         )
 
@@ -131,17 +133,24 @@ def _upsert_or_delete(objects: dict[K, V], key: K, value: V, is_deleted: bool) -
 
 
 def _is_healthy(node: Node) -> bool:
-    return node.condition.name == "READY" and not node.faults
+    return node.condition.name == "READY" and not list_faults(node)
 
 
 def _node_row(node: Node) -> tuple[str, ...]:
     info, usage = node.info, node.usage
-    faults = "".join(f", {enum_name(fault.kind)}" for fault in node.faults)
+    faults = "".join(f", {name}" for name in list_faults(node))
     availability = enum_name(node.record.availability)
     aside = "" if availability == "active" else f", {availability}"
     condition = f"{enum_name(node.condition)}{aside}{faults}"
     if info is None or usage is None:
-        return (node.record.name, condition, "unknown", "unknown", str(node.tasks))
+        return (
+            node.record.name,
+            condition,
+            "unknown",
+            "unknown",
+            str(node.tasks),
+            format_reserved(node),
+        )
     capacity = info.capacity
     return (
         node.record.name,
@@ -151,6 +160,7 @@ def _node_row(node: Node) -> tuple[str, ...]:
         f"{_usage_bar(usage.memory_bytes, capacity.memory_bytes)} "
         f"{format_size(usage.memory_bytes)}",
         str(node.tasks),
+        format_reserved(node),
     )
 
 

@@ -52,8 +52,11 @@ async def _fetch_costs(client: Client) -> CostView:
             "no node has a price",
             hint="set an hourly price: `dray node label n1 price=0.12`",
         )
-    records = [service.record for service in (await client.list_services()).services]
-    specs = {ServiceKey(record.project, record.spec.name): record.spec for record in records}
+    services = {
+        ServiceKey(service.record.project, service.record.spec.name): service
+        for service in (await client.list_services()).services
+    }
+    specs = {key: service.record.spec for key, service in services.items()}
     tasks = (await client.list_tasks()).tasks
     busy = {
         task.node_name
@@ -63,4 +66,5 @@ async def _fetch_costs(client: Client) -> CostView:
     freed = (await client.plan_rebalance(RebalanceGoal.COMPACT, 10_000)).freed_nodes
     empty = [node.record.name for node in nodes if node.record.name not in busy]
     reservations = {key: spec.task.reservations for key, spec in specs.items()}
-    return compute_costs(nodes, tasks, reservations, {*freed, *empty})
+    estimates = {key: service.estimate for key, service in services.items()}
+    return compute_costs(nodes, tasks, reservations, {*freed, *empty}, estimates)

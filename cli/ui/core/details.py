@@ -26,6 +26,7 @@ from dray.cli.views.text import (
     format_reserved_cpu_and_memory,
     format_size,
     format_timestamp,
+    list_faults,
     pluralize,
     task_state_label,
 )
@@ -201,7 +202,7 @@ def describe_node(node: Node, now_s: float) -> _StyledLines:
     if record.availability.name != "ACTIVE":
         head += f", {enum_name(record.availability)}"
     texts = [(head, node_tone(node)), (node.condition_reason, Tone.PLAIN)]
-    texts += [(f"{enum_name(fault.kind)}: {fault.message}", Tone.WARNING) for fault in node.faults]
+    texts += [(f"{name}: {message}", Tone.WARNING) for name, message in list_faults(node).items()]
     cpu, memory = format_reserved_cpu_and_memory(node.reserved, info.capacity if info else None)
     texts.append((f"reserved: CPU {cpu}, memory {memory}", Tone.DIM))
     if info is not None:

@@ -21,7 +21,9 @@ from dray.cli.views.text import (
     format_age,
     format_cpu_millis,
     format_ports,
+    format_reserved,
     format_size,
+    list_faults,
     pluralize,
 )
 from dray.images import abbreviate_digests
@@ -170,15 +172,17 @@ def node_tone(node: Node) -> Tone:
     """Return the colour for a node's condition."""
     if node.condition.name != "READY":
         return Tone.BAD
-    return Tone.WARNING if node.faults or node.record.availability.name != "ACTIVE" else Tone.GOOD
+    return (
+        Tone.WARNING
+        if list_faults(node) or node.record.availability.name != "ACTIVE"
+        else Tone.GOOD
+    )
 
 
 def _format_node_state(node: Node) -> str:
     availability = enum_name(node.record.availability)
     aside = () if availability == "active" else (availability,)
-    return ", ".join(
-        (enum_name(node.condition), *aside, *(enum_name(fault.kind) for fault in node.faults))
-    )
+    return ", ".join((enum_name(node.condition), *aside, *list_faults(node)))
 
 
 def _running_count(slots: Iterable[SlotStateCount]) -> int:
@@ -338,6 +342,7 @@ _NODE_COLUMNS: Final = (
     _count_column("TASKS", lambda node: str(node.tasks), lambda node: node.tasks),
     _node_usage_column("CPU", 0, format_cpu_millis),
     _node_usage_column("MEMORY", 1, format_size),
+    _text_column("RESERVED", format_reserved, spare=6),
     _text_column("ROLE", lambda node: "manager" if node.record.is_manager else "worker", spare=7),
     _text_column("ADDRESS", lambda node: node.info.advertise_address if node.info else "", spare=8),
     _text_column("VERSION", lambda node: node.info.version if node.info else "", spare=9),
