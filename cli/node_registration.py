@@ -64,6 +64,15 @@ class RegisteredNode:
             ).unmovable_tasks_warning
         return ""
 
+    async def check_data(self) -> bool:
+        """Have the scheduler refuse if data would stay behind; return whether it has checked."""
+        with _SuppressIfRemoved():
+            reply = await self._client.remove_node(
+                self._node_id, Write(dry_run=True), force=True, keep_data=True, assume_drain=True
+            )
+            return reply.is_data_checked
+        return True
+
     async def drain(self) -> None:
         """Let the cluster move the tasks away."""
         with _SuppressIfRemoved():
@@ -86,10 +95,12 @@ class RegisteredNode:
             return (await self._client.get_node(self._node_id)).replicated_volumes
         return ()
 
-    async def remove(self) -> None:
-        """Remove the node for good; its daemon may still run."""
+    async def remove(self, *, keep_data: bool = True) -> Sequence[str]:
+        """Remove the node for good, although its daemon may still run; return the warnings."""
         with _SuppressIfRemoved():
-            await self._client.remove_node(self._node_id, force=True)
+            reply = await self._client.remove_node(self._node_id, force=True, keep_data=keep_data)
+            return reply.header.warnings
+        return ()
 
 
 @contextlib.asynccontextmanager

@@ -38,6 +38,9 @@ class NodeRegistration(Protocol):
     async def describe_unmovable_tasks(self) -> str:
         """Describe the tasks that cannot be rescheduled; empty if all can."""
 
+    async def check_data(self) -> object:
+        """Raise `FailedPrecondition` if the node has data that a drain does not move."""
+
     async def drain(self) -> None:
         """Drain the node, so that its tasks are rescheduled."""
 
@@ -47,8 +50,8 @@ class NodeRegistration(Protocol):
     async def list_replicated_volumes(self) -> Sequence[str]:
         """Return the replicated volumes that have yet to move away."""
 
-    async def remove(self) -> None:
-        """Remove the node from the cluster; it may be removed already."""
+    async def remove(self, *, keep_data: bool) -> Sequence[str]:
+        """Remove the node, which may be removed already; return warnings about lost data."""
 
 
 class EtcdMembership(Protocol):
@@ -110,13 +113,15 @@ class LeaveOptions:
     Attributes:
         is_forced: Leave without checks or waiting, even if tasks or the cluster lose something.
         timeout_s: How long to wait for tasks to move away.
+        removes_volumes: The user gives up the data on this host.
     """
 
     is_forced: bool = False
     timeout_s: float = 300.0
+    removes_volumes: bool = False
 
 
-async def check_can_leave(actions: LeaveActions) -> None:
+async def check_can_leave(actions: LeaveActions, options: LeaveOptions) -> None:
     """Check that the tasks and the cluster can do without this host.
 
     Raises:
@@ -132,6 +137,8 @@ async def check_can_leave(actions: LeaveActions) -> None:
         reason = await actions.node_registration.describe_unmovable_tasks()
     if reason:
         raise FailedPrecondition(reason, hint=_FORCE_HINT)
+    if actions.node_registration is not None and not options.removes_volumes:
+        await actions.node_registration.check_data()
 
 
 async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> CleanupResult:
@@ -143,14 +150,16 @@ async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> Cleanup
         DrayError: A step failed; the command can be retried.
     """
     if not options.is_forced:
-        await check_can_leave(actions)
+        await check_can_leave(actions, options)
     if actions.node_registration is not None:
         if not options.is_forced:
             await actions.node_registration.drain()
             await wait_until_drained(
                 actions.node_registration, options.timeout_s, actions.report_progress
             )
-        await actions.node_registration.remove()
+        keep_data = not (options.is_forced or options.removes_volumes)
+        for warning in await actions.node_registration.remove(keep_data=keep_data):
+            actions.report_progress(f"warning: {warning}")
     if actions.etcd_membership is not None:
         await _leave_etcd(
             actions.etcd_membership, actions.report_progress, is_forced=options.is_forced

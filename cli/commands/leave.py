@@ -111,13 +111,14 @@ class _LeavingNode:
         *,
         is_copy: bool = False,
     ) -> None:
-        from dray.host.leaving import unused_path_for_kept_data
+        from dray.host.leaving import LeaveOptions, unused_path_for_kept_data
         from dray.host.store.departure import find_local_etcd_member
 
         self._context = context
         self._layout = layout
         self._node = former
         self._args = args
+        self._options = LeaveOptions(args.force, args.timeout, args.volumes)
         self._is_clone = is_copy  # then the node and the etcd member are the original's
         managers = [scheduler.host for scheduler in former.schedulers]
         self._etcd_member = None if is_copy else find_local_etcd_member(layout, managers)
@@ -134,19 +135,18 @@ class _LeavingNode:
 
         async with open_registered_node(self._context, self._node) as registration:
             if not self._args.force:
-                await check_can_leave(self._build_leave_actions(registration))
+                await check_can_leave(self._build_leave_actions(registration), self._options)
             return registration is not None
 
     async def leave(self) -> CleanupResult:
         """Remove the node from the cluster."""
         from dray.cli.node_registration import open_registered_node
-        from dray.host.leaving import LeaveOptions, leave_cluster
+        from dray.host.leaving import leave_cluster
 
-        options = LeaveOptions(self._args.force, self._args.timeout)
         if self._is_clone:
-            return await leave_cluster(self._build_leave_actions(None), options)
+            return await leave_cluster(self._build_leave_actions(None), self._options)
         async with open_registered_node(self._context, self._node) as registration:
-            return await leave_cluster(self._build_leave_actions(registration), options)
+            return await leave_cluster(self._build_leave_actions(registration), self._options)
 
     def _build_leave_actions(self, registry: NodeRegistration | None) -> LeaveActions:
 

@@ -78,9 +78,11 @@ async def _remove_node(
     must_drain = node.condition is NodeCondition.READY and not args.force
     # The user's right and the quorum, before a task stops; without a drain, all rules of removal.
     await client.remove_node(node_id, Write(dry_run=True), force=must_drain or args.force)
-    if must_drain:
+    is_scheduler_old = must_drain and not await registration.check_data()
+    if is_scheduler_old:
         replicated = (await client.list_replicated_volumes()).volumes
         await _check_volumes(client, name, {f"{v.project}/{v.volume}" for v in replicated})
+    if must_drain:
         problems = await predict_drain_problems(client, node_id)
         if stuck := problems.unmovable_tasks_warning:
             raise FailedPrecondition(f"node {name}: {stuck}", hint="--force removes it anyway")
@@ -96,9 +98,11 @@ async def _remove_node(
     try:
         if must_drain:
             await wait_until_drained(registration, args.timeout, report)
+        if is_scheduler_old:
             await _check_volumes(client, name, set())
         await setup.run(host, "mark_leaving", node.record.cluster_id)
-        await registration.remove()
+        for warning in await registration.remove(keep_data=not args.force):
+            report(f"warning: {warning}")
     except DrayError:
         if must_drain:
             report(f"to keep the node, end its drain: dray node activate {name}")
@@ -106,7 +110,7 @@ async def _remove_node(
 
 
 async def _check_volumes(client: Client, name: str, moving: set[str]) -> None:
-    """Refuse while the scheduler has a volume's current copy on a node, even an unused one."""
+    """Refuse while a node has a volume's current copy; schedulers up to 8eed1854 do not."""
     volumes = (await client.list_storage(name)).volumes
     current = {f"{v.project}/{v.key}" for v in volumes if v.generation and not v.is_stale}
     if staying := sorted(current - moving):

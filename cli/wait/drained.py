@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.exit_status import ExitCode
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.errors import DrayError, ErrorCode
+from dray.errors import DrayError, ErrorCode, PermissionDenied
 from dray.model import Availability, NodeCondition, SlotKey
 from dray.views import CheckDrainResponse, PlannedActionKind, SlotState
 from dray.views.text import describe_risk, join_truncated
@@ -63,7 +63,10 @@ async def predict_drain_problems(client: Client, node: str) -> DrainProblems:
     ]
     for project in sorted({slot.project for slot in staying}):
         # An update has started their successors elsewhere, so a drain has nothing to add.
-        others = (await client.list_tasks(project=project)).tasks
+        try:
+            others = (await client.list_tasks(project=project)).tasks
+        except PermissionDenied:  # a node that leaves sees only its own tasks
+            break
         succeeded = {
             task.slot
             for task in others

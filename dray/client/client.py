@@ -784,10 +784,23 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, WebCalls, ChunkedProjectCall
         return await self._call_write(request, write, views.RecoverVolumeResponse)
 
     async def remove_node(
-        self, node: str, write: Write = DEFAULT_WRITE, *, force: bool = False
+        self,
+        node: str,
+        write: Write = DEFAULT_WRITE,
+        *,
+        force: bool = False,
+        keep_data: bool = False,
+        assume_drain: bool = False,
     ) -> views.RemoveNodeResponse:
-        """Remove a node permanently; with `force`, even if it is ready or has tasks."""
-        request = cluster_pb2.RemoveNodeRequest(node=node, force=force)
+        """Remove a node permanently; with `force`, even if it is ready or has tasks or data.
+
+        Args:
+            keep_data: Despite `force`, refuse if the cluster would lose data.
+            assume_drain: In a dry run, do not count the volumes that a drain moves.
+        """
+        request = cluster_pb2.RemoveNodeRequest(
+            node=node, force=force, keep_data=keep_data, assume_drain=assume_drain
+        )
         return await self._call_write(request, write, views.RemoveNodeResponse)
 
     async def remove_orphans(

@@ -21,6 +21,7 @@ from dray.scheduler.features.cluster.core.cluster_settings import (
     set_network_encryption,
     update_cluster,
 )
+from dray.scheduler.features.cluster.core.node_data import find_data_loss
 from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_node
@@ -98,13 +99,17 @@ class NodeHandlers(Handlers):
     )
     async def remove_node(self, request: cluster_pb2.RemoveNodeRequest) -> HandlerResult:
         """Remove a node permanently."""
+        if request.assume_drain and not request.write.dry_run:
+            raise InvalidRequest("assume_drain needs a dry run", context={"field": "assume_drain"})
         memory = self._states.current().leader_state
+        observed = memory.observed.nodes if memory else {}
+        warnings: list[str] = []
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             node_id = find_node(snapshot, request.node).node_id
-            observation = memory.observed.nodes.get(node_id) if memory else None
+            observation = observed.get(node_id)
             condition = observation.condition if observation else NodeCondition.UNKNOWN
-            return nodes.remove_node(
+            removal = nodes.remove_node(
                 snapshot,
                 request.node,
                 condition,
@@ -112,9 +117,14 @@ class NodeHandlers(Handlers):
                 force=request.force,
                 random_bytes=self._environment.random_bytes,
             )
+            loss = find_data_loss(snapshot, observed, node_id, assumes_drain=request.assume_drain)
+            if loss and (request.keep_data or not request.force):
+                raise loss
+            warnings[:] = [f"{loss.message}, which the cluster loses"] if loss else []
+            return removal
 
         await self._remove_etcd_member(request, draft)
-        return await self._writer.commit_or_dry_run(request, draft)
+        return (await self._writer.commit_or_dry_run(request, draft)).with_warnings(warnings)
 
     async def _remove_etcd_member(
         self, request: cluster_pb2.RemoveNodeRequest, draft_of: DraftMaker

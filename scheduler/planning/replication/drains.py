@@ -9,6 +9,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import list_peer_nodes
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks, list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.planning.replication.remains import list_anonymous_paths
+from dray.scheduler.planning.replication.trial_placement import list_sidecars, list_slots
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import PlannedAction, PlannedActionKind
 
@@ -20,14 +21,15 @@ def list_drain_moves(view: ReplicationView) -> Iterator[PlannedAction]:
             continue
         holders = list_drain_targets(view.snapshot, group)
         targets = [node for node in holders if not view.explain_unsuitable(group, node)]
-        for task in (
-            list_group_tasks(view.snapshot, group)
-            if targets and not explain_immovable(group)
-            else ()
-        ):
-            names = view.name_of(group.node_id), view.name_of(targets[0])
+        if not targets or explain_immovable(group):
+            continue
+        names = view.name_of(group.node_id), view.name_of(targets[0])
+        for task in list_group_tasks(view.snapshot, group):
             reason = "its node is drained; it pauses while its volumes move"
             yield PlannedAction(PlannedActionKind.MOVE, task.slot, *names, reason)
+        for slot in list_slots(view.snapshot, list_sidecars(view.snapshot, group.running_services)):
+            reason = "it follows the service whose namespace it shares"
+            yield PlannedAction(PlannedActionKind.MOVE, slot, *names, reason)
 
 
 def list_movable_volumes(

@@ -99,3 +99,14 @@ async def test_without_a_leader_the_stored_labels_decide() -> None:
         with pytest.raises(FailedPrecondition, match="n2 does not meet"):
             await client.move_volume("shop", "shop_data", "n2")
         await client.move_volume("shop", "shop_data", "n3")
+
+
+async def test_a_node_with_an_idle_volume_is_removed_only_if_the_data_may_be_lost() -> None:
+    """The response then names the volume."""
+    async with database_cluster() as made, made.client() as client:
+        await client.move_volume("shop", "shop_data", "n3")
+        with pytest.raises(FailedPrecondition, match="n3 has the data of shop/data"):
+            await client.remove_node("n3", force=True, keep_data=True)
+        assert (await client.remove_node("n2", force=True, keep_data=True)).is_data_checked
+        warnings = (await client.remove_node("n3", force=True)).header.warnings
+        assert any("shop/data" in warning for warning in warnings)

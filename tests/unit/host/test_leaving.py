@@ -52,6 +52,7 @@ class Machine:
 
     fails_at: str = ""
     staying: str = ""
+    data: str = ""
     last_manager: str = ""
     moving: list[Sequence[str]] = field(default_factory=list)
     volumes: Sequence[str] = ()
@@ -84,9 +85,17 @@ class Machine:
         """Return the volumes that never move."""
         return self.volumes
 
-    async def remove(self) -> None:
+    async def check_data(self) -> None:
+        """Refuse if the node has data."""
+        if self.data:
+            raise FailedPrecondition(self.data)
+
+    async def remove(self, *, keep_data: bool) -> Sequence[str]:
         """Be removed from the registry."""
+        if keep_data:
+            await self.check_data()
         self.do("remove")
+        return [self.data] if self.data else []
 
     async def leave(self) -> None:
         """Leave the store."""
@@ -231,3 +240,14 @@ def test_variables_of_a_unit(tmp_path: Path) -> None:
         '# a comment=1\n\nDRAY_NODE_NAME="n1"\n DRAY_NODE_LABELS=disk=ssd\nnothing\n;x=1'
     )
     assert read_environment_file(file) == {"DRAY_NODE_NAME": "n1", "DRAY_NODE_LABELS": "disk=ssd"}
+
+
+@pytest.mark.parametrize("consent", ["is_forced", "removes_volumes"])
+async def test_a_node_with_data_leaves_only_if_the_user_gives_it_up(consent: str) -> None:
+    """The refusal comes before the drain."""
+    machine = Machine(data="shop/data")
+    with pytest.raises(FailedPrecondition, match="shop/data"):
+        await leave_cluster(machine.parts(), LeaveOptions())
+    assert machine.did == []
+    await leave_cluster(machine.parts(), LeaveOptions(**{consent: True}))
+    assert "warning: shop/data" in machine.said

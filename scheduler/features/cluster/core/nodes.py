@@ -200,7 +200,7 @@ def remove_node(
     nodes = {key: node for key, node in snapshot.nodes.items() if key != record.node_id}
     verdicts = {**snapshot.node_verdicts, record.node_id: verdict}
     after = dataclasses.replace(snapshot, nodes=nodes, node_verdicts=verdicts)
-    reply = RemoveNodeResponse(moved=tuple(sorted(slots)))
+    reply = RemoveNodeResponse(moved=tuple(sorted(slots)), is_data_checked=True)
     if random_bytes is None or snapshot.authority is None or not snapshot.keyring:
         return Draft((unchanged,), tuple(operations), after, reply)
     key = rotate_gossip_key(after, random_bytes)

@@ -81,6 +81,14 @@ def is_copy_gone(
     return copy.is_made and node.has_reported_all_volumes and volume not in node.volumes
 
 
+def is_copy_unreadable(nodes: NodeObservations, pin: VolumePin) -> bool:
+    """Return whether a ready node lacks the files of the current copy; its disk may return."""
+    node = nodes.get(pin.node_id)
+    if node is None or node.condition is not NodeCondition.READY:
+        return False
+    return pin.volume in node.unreadable_volumes
+
+
 def is_node_lost(snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId) -> bool:
     """Return whether a node is down or was removed."""
     node = nodes.get(node_id)

@@ -10,6 +10,7 @@ from dray.model import (
     Affinity,
     AffinityTarget,
     AttemptState,
+    Availability,
     Health,
     NetworkMode,
     PublishedPort,
@@ -23,6 +24,7 @@ from dray.scheduler.features.volumes.core.moves import check_move
 from dray.scheduler.features.volumes.core.restore_plan import choose_restore_node
 from dray.scheduler.features.volumes.start_checks import find_start_obstacle
 from dray.scheduler.planning.placement.node import NodeClass, PlacementRules
+from dray.scheduler.planning.replication.drains import list_drain_moves
 from dray.scheduler.planning.replication.trial_placement import TrialPlacement
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import (
@@ -39,6 +41,7 @@ from tests.unit.scheduler.features.volumes.test_protection import (
     describe,
     group_of,
     lose,
+    with_record,
     with_state,
 )
 from tests.unit.scheduler.planning.round.test_sets import Cluster, as_services
@@ -135,6 +138,10 @@ def test_a_sidecar_that_does_not_fit_prevents_a_move_but_no_failover():
     assert "shop/exporter" in view.explain_unsuitable(group_of(view), N2)
     assert not view.explain_unsuitable(group_of(view), N3)
     assert describe(view).is_failover_armed
+    drained = with_record(view, N1, availability=Availability.DRAIN)
+    assert not list(list_drain_moves(drained))
+    (move,) = list_drain_moves(with_state(drained, holders=(N3,)))
+    assert (move.slot.service, move.to_node) == ("exporter", "n3")
 
 
 async def test_a_holder_without_an_image_that_is_never_pulled_is_replaced():

@@ -1,0 +1,109 @@
+"""Finds the data that the cluster gives up when it removes a node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from dray.errors import FailedPrecondition
+from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.copies import (
+    NodeObservations,
+    current_copy,
+    is_copy_gone,
+    is_copy_unreadable,
+    is_node_lost,
+    stale_copy_on,
+    volume_display_name,
+)
+from dray.scheduler.planning.reconcile.data.users import list_mounts
+from dray.scheduler.planning.replication.drains import list_movable_volumes
+from dray.scheduler.planning.replication.trial_placement import list_slots
+from dray.scheduler.store.core.records import VolumePin
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.views.text import join_truncated
+
+_NAMES_SHOWN_MAX: Final = 5
+
+
+class _Data(NamedTuple):
+    name: str
+    advice: str
+
+
+def find_data_loss(
+    snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId, *, assumes_drain: bool = False
+) -> FailedPrecondition | None:
+    """Return the error that names the data which only a node has; None: it has none.
+
+    With `assumes_drain`, the volumes that a drain moves do not count.
+    """
+    moving = list_movable_volumes(snapshot, node_id) if assumes_drain else ()
+    pins = (pin for pin in snapshot.volume_pins.values() if _has_local_data(snapshot, pin))
+    found = (_find_last_copy(snapshot, nodes, pin, node_id) for pin in pins)
+    lost = sorted(data for data in found if data and data.name not in moving)
+    lost += _list_anonymous_data(snapshot, nodes, node_id)
+    if not lost:
+        return None
+    names = join_truncated([data.name for data in lost], _NAMES_SHOWN_MAX)
+    return FailedPrecondition(
+        f"node {snapshot.nodes[node_id].name} has the data of {names}",
+        hint=f"first {lost[0].advice}; with --force the data stays on the host, but the cluster "
+        "loses it",
+    )
+
+
+def _has_local_data(snapshot: Snapshot, pin: VolumePin) -> bool:
+    if pin.export or pin.is_removed or pin.is_given_up:
+        return False
+    if not pin.volume.startswith("/") or pin.project not in snapshot.projects:
+        return True
+    return any(m.is_written for m in list_mounts(snapshot, VolumeKey(pin.project, pin.volume)))
+
+
+def _find_last_copy(
+    snapshot: Snapshot, nodes: NodeObservations, pin: VolumePin, node_id: NodeId
+) -> _Data | None:
+    """Return a node's copy if it is the current one, or the last that could replace a lost one."""
+    name, is_directory = volume_display_name(snapshot, pin), pin.volume.startswith("/")
+    is_down = is_node_lost(snapshot, nodes, pin.node_id)
+    # A node reports neither directories nor external volumes; any other exists only if reported.
+    copy = replace(current_copy(snapshot, pin), is_made=not (is_directory or pin.is_external))
+    is_gone = is_copy_gone(snapshot, nodes, pin.volume, copy)
+    recover = _Data(name, f"recover it with `dray volume failover {name}` or `dray volume restore`")
+    if pin.node_id != node_id:
+        if not (is_down or is_gone or is_copy_unreadable(nodes, pin)):
+            return None
+        holders = pin.replication.holders if pin.replication else ()
+        has_other = any(n != node_id and not is_node_lost(snapshot, nodes, n) for n in holders)
+        has_copy = node_id in holders or stale_copy_on(snapshot, pin, node_id)
+        return recover if has_copy and not has_other else None
+    if is_gone:
+        return None
+    if is_down:
+        return recover
+    if is_directory:
+        return _Data(name, f"back it up, and run `dray volume restore {name} --node NODE`")
+    return _Data(name, f"run `dray volume move {name} NODE` or `dray volume rm {name}`")
+
+
+def _list_anonymous_data(
+    snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId
+) -> Iterator[_Data]:
+    """Yield the anonymous volumes with files whose slots have not started anew elsewhere."""
+    node = nodes.get(node_id)
+    if node is None or not node.anonymous_data:
+        return
+    services = {slot.service_key for slot, _ in node.anonymous_data}
+    waiting = set(list_slots(snapshot, services, with_stopped=True))
+    for other, assignment in snapshot.assignments.items():
+        if other != node_id:
+            waiting.difference_update(task.slot for task in assignment.tasks)
+    drain = f"`dray node drain {snapshot.nodes[node_id].name}`"
+    for slot, path in sorted(node.anonymous_data):
+        if slot in waiting:
+            yield _Data(
+                f"{slot.project}/{slot.service}.{slot.slot} (an anonymous volume at {path})",
+                f"copy it to a named volume, or give it up with {drain} or `dray volume rm`",
+            )
