@@ -50,6 +50,7 @@ from dray.node.runtime.core.volumes import (
 from dray.node.runtime.interface import Runtime, Volume
 from dray.node.system.faults import FaultRegistry
 from dray.node.system.signals import wait_at_most
+from dray.node.volumes.pool.runtime import list_unreadable_volumes
 from dray.views import Orphan
 
 # After a message; changes within this time are the next one.
@@ -58,6 +59,7 @@ PROBE_REPORT_DEBOUNCE_S: Final = 0.02
 USAGE_REPORT_INTERVAL_S: Final = 5.0
 PULL_REPORT_INTERVAL_S: Final = 1.0
 VOLUME_REPORT_INTERVAL_S: Final = 60.0
+UNREADABLE_REPORT_INTERVAL_S: Final = 5.0  # the pool may be mounted late
 # Below the write lease, so that the loss which a failover states covers files that were not seen.
 EMPTY_VOLUME_POLL_INTERVAL_S: Final = 2.0
 
@@ -218,6 +220,7 @@ class StatusReporter:
     async def _report_volumes(self, send: SendToLeader) -> None:
         sent: object = None
         listed: tuple[NodeVolume, ...] | None = None
+        unreadable: frozenset[str] = frozenset()
         inspector = AnonymousVolumeInspector(self._runtime, self._agent.list_slot_tasks)
         while True:
             cluster_id = self._agent.cluster_id
@@ -232,13 +235,19 @@ class StatusReporter:
             listed = listed if volumes is None else tuple(map(_to_node_volume, volumes))
             if listed is not None:
                 dispensable = await inspector.list_dispensable(listed)
-                marked = (replace(v, is_dispensable=v.name in dispensable) for v in listed)
+                if volumes is not None:
+                    unreadable = await list_unreadable_volumes(self._runtime, volumes)
+                marked = (
+                    replace(
+                        v, is_dispensable=v.name in dispensable, is_unreadable=v.name in unreadable
+                    )
+                    for v in listed
+                )
                 if (report := VolumeReport(True, tuple(marked))) != sent:
                     await send(report)
                     sent = report
-            await wait_at_most(
-                self._wait_for_volume_change(number, inspector), VOLUME_REPORT_INTERVAL_S
-            )
+            interval_s = UNREADABLE_REPORT_INTERVAL_S if unreadable else VOLUME_REPORT_INTERVAL_S
+            await wait_at_most(self._wait_for_volume_change(number, inspector), interval_s)
 
     async def _wait_for_volume_change(
         self, number: int, inspector: AnonymousVolumeInspector

@@ -49,6 +49,7 @@ class Pool:
         log: The daemon's log.
         readers: How many sends read each snapshot.
         has_unfinished_changes: Set when a change of a volume may have been interrupted.
+        has_tried_opening: Set once `run` has mounted the pool, or failed to.
         space_warning: Says that the pool will soon be full, and cannot grow; empty: it will not.
     """
 
@@ -61,6 +62,7 @@ class Pool:
         self.log = log
         self.readers: Counter[Path] = Counter()
         self.has_unfinished_changes = asyncio.Event()
+        self.has_tried_opening = asyncio.Event()
         self.space_warning = ""
         self._grower_due_at_s: float | None = None  # None: this daemon has started none
         self._given = given.absolute() if given else None
@@ -97,7 +99,11 @@ class Pool:
         problem = ""
         while True:
             try:
-                if not await self.open():
+                try:
+                    is_open = await self.open()
+                finally:
+                    self.has_tried_opening.set()
+                if not is_open:
                     await self._was_opened.wait()
                 await self._ensure_grower()
                 await self._sweep()

@@ -4,23 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+import os
+import threading
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 from dray.node.runtime.docker.adapter import DockerRuntime
-from dray.node.runtime.interface import RefusalKind, Refused, Runtime
+from dray.node.runtime.interface import RefusalKind, Refused, Runtime, Volume
 from dray.node.volumes.pool import btrfs
 from dray.node.volumes.pool.blocking import call, measure_directory
 from dray.node.volumes.pool.changes import lock_volumes
-from dray.node.volumes.pool.engine_volumes import EngineVolumes
+from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.records import list_changes
 from dray.node.volumes.pool.replacement import Replacements
 from dray.views import StorageAnswer
 
+READABILITY_TIMEOUT_S: Final = 3.0
 SIZES_TIMEOUT_S: Final = 10.0  # for all pooled volumes; the others have no size then
 
 
@@ -36,6 +39,32 @@ class PoolRuntime(DockerRuntime):
         super().__init__(socket_path, **options)
         self.pool = pool
         self._engine_volumes = EngineVolumes(pool, self)
+        self._readability_lock = threading.Lock()  # a disk that hangs takes only one thread
+
+    async def list_unreadable(self, volumes: Iterable[Volume]) -> frozenset[str]:
+        """Return the pooled volumes among these without their directory; a slow pool has none."""
+        if labelled := [volume for volume in volumes if LABEL_POOL in dict(volume.labels)]:
+            with contextlib.suppress(TimeoutError, DrayError, OSError):
+                async with asyncio.timeout(READABILITY_TIMEOUT_S):
+                    await self.pool.has_tried_opening.wait()
+                    names = [v.name for v in labelled if self._engine_volumes.is_pooled(v)]
+                    missing = await asyncio.to_thread(self._list_missing_directories, names)
+                    # A volume may have been removed or converted since it was listed.
+                    return missing and missing.intersection(
+                        await self._engine_volumes.list_pooled()
+                    )
+        return frozenset()
+
+    def _list_missing_directories(self, names: Iterable[str]) -> frozenset[str]:
+        if not self._readability_lock.acquire(blocking=False):
+            return frozenset()
+        try:
+            missing = {n for n in names if not os.path.isdir(self.pool.get_data_directory(n))}
+            if missing and os.path.isdir(self.pool.root / "volumes"):
+                missing.difference_update(list_changes(self.pool))
+            return frozenset(missing)
+        finally:
+            self._readability_lock.release()
 
     async def is_pooled(self, name: str) -> bool:
         """Return whether a volume is in the pool, which is then open."""
@@ -89,6 +118,13 @@ class PoolRuntime(DockerRuntime):
         except DrayError as error:
             return Refused(RefusalKind.OTHER, error.message, retryable=error.retryable)
         return await super().remove_volume(name)
+
+
+async def list_unreadable_volumes(runtime: Runtime, volumes: Iterable[Volume]) -> frozenset[str]:
+    """Return the volumes that the engine still lists, although their files are out of reach."""
+    if isinstance(runtime, PoolRuntime):
+        return await runtime.list_unreadable(volumes)
+    return frozenset()
 
 
 async def find_pool(runtime: Runtime, name: str) -> Pool | None:

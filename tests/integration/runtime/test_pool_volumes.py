@@ -280,3 +280,17 @@ def test_a_power_cut_of_a_lab_host(engine_host) -> None:
     host.boot()
     host.exec([sys.executable, "-c", code])
     host.exec(["test", "-e", file])
+
+
+async def test_a_volume_is_unreadable_while_its_pool_lacks_it(
+    rig: DockerRig, tmp_path: Path
+) -> None:
+    """The engine still lists it; a plain volume is never affected."""
+    async with open_node(tmp_path, rig) as node:
+        await node.create()
+        await node.create(WAL, is_replicated=False)
+        node.pool.has_tried_opening.set()
+        volumes = [await node.runtime.find_volume(name) for name in await node.list_volumes()]
+        assert not await node.runtime.list_unreadable(volumes)
+        await node.pool.discard(node.pool.get_subvolume("shop_db"))
+        assert await node.runtime.list_unreadable(volumes) == {"shop_db"}

@@ -23,7 +23,7 @@ from dray.scheduler.features.volumes.core.promotion import (
     explain_blocked_failover,
     explain_excess_loss,
 )
-from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
+from dray.scheduler.planning.reconcile.data.copies import is_copy_unreadable, pinned_node_name
 from dray.scheduler.planning.replication.drains import (
     explain_anonymous_data,
     explain_immovable,
@@ -145,6 +145,12 @@ def _list_problems(
         yield health.operation_problem
     if not view.is_connected(group.node_id) or not group.replicated:
         return
+    for volume in group.volumes:
+        if is_copy_unreadable(view.observed.nodes, volume.pin):
+            yield (
+                f"the storage pool of {view.name_of(group.node_id)} is missing or lacks its files; "
+                f"bring the disk back, or run `dray volume failover {volume.display_name}`"
+            )
     if reason := explain_anonymous_data(group, view):
         yield f"{_NO_FAILOVER if group.loss_max_s else 'its replicas are incomplete'}: {reason}"
     if group.loss_max_s:  # before the replicas' problems: `describe_volumes` reads this one

@@ -12,7 +12,7 @@ from dray.errors import FailedPrecondition, NotFound
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import promotion
 from dray.scheduler.features.volumes.core.operations import Postponed
-from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
+from dray.scheduler.planning.reconcile.data.copies import is_copy_unreadable, pin_volume_to_node
 from dray.scheduler.planning.replication.drains import explain_immovable, list_drain_targets
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_group_tasks
 from dray.scheduler.planning.replication.nodes import ReplicationView
@@ -37,6 +37,11 @@ def choose_destination(
         raise FailedPrecondition(
             f"{group.display_name} cannot move: {view.name_of(group.node_id)} does not respond",
             hint=f"if the node is lost, see `dray volume failover {name}`",
+        )
+    if any(is_copy_unreadable(view.observed.nodes, volume.pin) for volume in group.volumes):
+        raise FailedPrecondition(
+            f"{group.display_name} cannot move: {view.name_of(group.node_id)} lacks its files",
+            hint=f"use a replica: `dray volume failover {group.volumes[0].display_name}`",
         )
     if requested == group.node_id:
         raise FailedPrecondition(f"{group.display_name} is on {view.name_of(requested)} already")

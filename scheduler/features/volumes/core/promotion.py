@@ -8,12 +8,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.cluster.replication import PoolSnapshot, ReplicaReport
-from dray.model import JOB_KINDS, EventKind, EventLevel
+from dray.model import JOB_KINDS, AttemptState, EventKind, EventLevel
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.snapshots import find_replica
 from dray.scheduler.planning.reconcile.data.copies import (
     current_copy,
     is_copy_gone,
+    is_copy_unreadable,
     pin_volume_to_node,
     pinned_node_name,
 )
@@ -109,18 +110,33 @@ def find_rebalancing_target(view: ReplicationView, group: VolumeGroup) -> NodeId
 
 
 def is_copy_lost(view: ReplicationView, group: VolumeGroup) -> bool:
-    """Return whether a group's node is lost, or reports that one of the volumes is gone."""
+    """Return whether a group's node is lost, or lacks one of the volumes or its files."""
     snapshot, nodes = view.snapshot, view.observed.nodes
     return view.is_lost(group.node_id) or any(
         is_copy_gone(snapshot, nodes, volume.pin.volume, current_copy(snapshot, volume.pin))
+        or is_copy_unreadable(nodes, volume.pin)
         for volume in group.volumes
     )
 
 
+def has_failed_without_copy(view: ReplicationView, group: VolumeGroup) -> bool:
+    """Return whether a connected node lacks a group's data, and all its tasks have failed there."""
+    if not view.is_connected(group.node_id) or not is_copy_lost(view, group):
+        return False
+    tasks = list_group_tasks(view.snapshot, group)
+    attempts = [view.observed.attempts.get(task.task_id) for task in tasks]
+    if not attempts or view.observed.nodes[group.node_id].is_catching_up:
+        return False
+    failed = (AttemptState.FAILED, AttemptState.REJECTED)
+    return all(attempt is not None and attempt.state in failed for attempt in attempts)
+
+
 def is_failover_due(view: ReplicationView, group: VolumeGroup) -> bool:
-    """Return whether a running service waits for a lost node, beyond every failover delay."""
+    """Return whether a running service waits for a lost copy, beyond every failover delay."""
     running = group.running_services.values()
-    if not group.loss_max_s or not running or not view.is_lost(group.node_id):
+    if not group.loss_max_s or not running:
+        return False
+    if not view.is_lost(group.node_id) and not has_failed_without_copy(view, group):
         return False
     if explain_blocked_failover(view, group):
         return False

@@ -19,6 +19,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     current_copy,
     is_copy_gone,
+    is_copy_unreadable,
     is_node_lost,
     nodes_with_stale_copy,
     pin_volume_to_node,
@@ -127,6 +128,12 @@ def _abandon_lost_copy(snapshot: Snapshot, nodes: NodeObservations, pin: VolumeP
     if is_copy_gone(snapshot, nodes, pin.volume, current_copy(snapshot, pin)):
         return replace(pin, is_made=False, is_removed=True)
     label = volume_display_name(snapshot, pin)
+    if is_copy_unreadable(nodes, pin):
+        raise FailedPrecondition(
+            f"the storage pool of {pinned_node_name(snapshot, pin)} lacks the files of {label}",
+            hint=f"bring the disk back, or stop its services and run `dray volume restore {label} "
+            f"--at latest`; after `dray volume rm {label}` they start empty",
+        )
     raise FailedPrecondition(
         f"volume {label} is not lost: it is on {pinned_node_name(snapshot, pin)}, "
         "which is not down",

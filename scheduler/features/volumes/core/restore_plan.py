@@ -28,6 +28,7 @@ from dray.scheduler.features.volumes.core.releases import pin_new_lineage
 from dray.scheduler.planning.placement import PlacementRules
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
+    is_copy_unreadable,
     is_node_lost,
     pin_volume_to_node,
     stale_copy_on,
@@ -153,15 +154,16 @@ def choose_restore_node(
             )
         return node
     pins = [snapshot.volume_pins[key] for key in keys if key in snapshot.volume_pins]
+    broken = {pin.node_id for pin in pins if is_copy_unreadable(nodes, pin)}
     for pin in pins:
-        is_usable = not (pin.is_removed or pin.export or pin.node_id in occupied)
+        is_usable = not (pin.is_removed or pin.export or pin.node_id in occupied | broken)
         if is_usable and not is_node_lost(snapshot, nodes, pin.node_id):
             return snapshot.nodes[pin.node_id]
     candidates = [
         node
         for node_id, node in snapshot.nodes.items()
         if node.availability is Availability.ACTIVE
-        and node_id not in occupied
+        and node_id not in occupied | broken
         and (observed := nodes.get(node_id)) is not None
         and observed.condition is NodeCondition.READY
         and not observed.faults
@@ -170,7 +172,9 @@ def choose_restore_node(
     if not candidates:
         raise FailedPrecondition(
             f"no ready node can run the services of {volume.display_name}",
-            hint="see `dray node ls`, and check their placement constraints",
+            hint=f"to use the node that lost its pool, first `dray volume rm {volume.display_name}`"
+            if broken
+            else "see `dray node ls`, and check their placement constraints",
         )
     ranked = _rank_nodes(snapshot, candidates, services, keys)
     return next((node for node in ranked if not find_misfit(node)), ranked[0])

@@ -16,7 +16,7 @@ from dray.cluster.replication import (
 )
 from dray.model import VolumeSpec
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
+from dray.scheduler.planning.reconcile.data.copies import is_copy_unreadable, stale_copy_on
 from dray.scheduler.planning.replication.groups import GroupVolume, lineage_of
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import VolumePin
@@ -154,7 +154,9 @@ def plan_cleanup(
         return [ReplicaCommand(ReplicaAction.DEMOTE, volumes, newest_id, suffix="unused")]
     commands = list(_retire(view, pin, node_id, stored))
     is_present = (
-        view.is_connected(pin.node_id) and pin.volume in view.observed.nodes[pin.node_id].volumes
+        view.is_connected(pin.node_id)
+        and pin.volume in view.observed.nodes[pin.node_id].volumes
+        and not is_copy_unreadable(view.observed.nodes, pin)
     )
     return commands if is_present or not commands else None
 

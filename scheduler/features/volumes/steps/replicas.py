@@ -259,6 +259,8 @@ class Failover:
         """
         term = self._term
         old = term.view().name_of(group.node_id)
+        if promotion.has_failed_without_copy(term.view(), group):
+            return 0.0  # since when is unknown, so the whole age of the replica counts as lost
         if not term.view().is_lost(group.node_id):
             return f"{old} is up, and has no such volume"
         if not all(leases.is_armed(volume.state.leases) for volume in group.volumes):

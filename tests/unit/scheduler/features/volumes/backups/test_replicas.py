@@ -61,6 +61,7 @@ def observe(*down):
         node_id(number): SimpleNamespace(
             condition=NodeCondition.DOWN if number in down else NodeCondition.READY,
             faults=(),
+            unreadable_volumes=(),
             info=None,
         )
         for number in (1, 2, 3)
