@@ -10,7 +10,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from dray.access.registry_logins import has_default_proxy
+from dray.cluster.label_proxies import is_label_proxy_service
 from dray.compose import Loaded
+from dray.deploy.host_notes import check_host_assumptions
 from dray.model import EndpointMode, PullPolicy, ServiceSpec
 
 _DEFAULT_FILE_MODE: Final = 0o444
@@ -32,6 +34,7 @@ def list_container_warnings(
         *_check_discovery(services, loaded),
         *_check_empty_commands(services),
         *_check_compose_labels(services, loaded),
+        *check_host_assumptions(services, loaded.project),
         *_check_local_images(services, loaded),
         *(
             f"the replicas of {service.name} share its container_name as a DNS name"
@@ -112,6 +115,8 @@ def _check_discovery(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterato
 def _check_compose_labels(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterator[str]:
     configs = {item.key for item in loaded.project.configs if _LABEL_PATTERN.search(item.content)}
     for service in services:
+        if is_label_proxy_service(service):  # Docker's socket shows it these labels
+            continue
         container = service.task.container
         settings = (
             container.command,

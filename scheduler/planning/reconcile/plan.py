@@ -38,6 +38,7 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.data.colocation_groups import ColocationGroups
+from dray.scheduler.planning.reconcile.data.host_groups import HostGroups
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -93,6 +94,7 @@ def reconcile(
         context, None if scope is None else scope.services
     )
     colocation = ColocationGroups(context, desired)
+    host_groups = HostGroups(context)
     guard = StaleCopyGuard(context)
     unreadable = context.corrupt_records.corrupt_key_by_project
     stops: list[Action] = []
@@ -109,9 +111,11 @@ def reconcile(
         if context.corrupt_records.assignment_revision_by_node:
             _skip_possibly_assigned_slots(context, key, plan)
         stops += plan.stop_actions
-        starts += colocation.annotate_new_tasks(plan.start_actions)
+        starts += host_groups.annotate_new_tasks(
+            key, colocation.annotate_new_tasks(plan.start_actions)
+        )
         verdicts += plan.verdicts
-        notes += plan.notes
+        notes += (*plan.notes, *host_groups.list_notes(key))
     context.current_project = ""
     stops += _stop_removed_services(context, removed_services)
     stops = sorted(drop_early_stops(context, stops), key=lambda action: action.slot)
