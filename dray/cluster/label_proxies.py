@@ -23,7 +23,7 @@ _PROXY_NAME: Final = re.compile(
 _PROXY_SETTING: Final = re.compile(
     r"--providers\.docker|^traefik_providers_docker|(?:^|/)traefik\.(?:ya?ml|toml)$"
     r"|^/etc/traefik/?$|^caddy_(?:docker_|ingress_networks)|^docker-proxy$"
-    r"|^(?:nginx_proxy|docker_gen)_version=",
+    r"|^(?:nginx_proxy|docker_gen)_version=|^/etc/nginx/(?:certs|vhost\.d)$",
     re.IGNORECASE,
 )
 _SOCKET_PROXY_NAME: Final = re.compile(r"socket[-_]?proxy|docker[-_]?proxy")

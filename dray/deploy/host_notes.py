@@ -35,7 +35,8 @@ def check_host_assumptions(services: Sequence[ServiceSpec], project: ProjectSpec
             continue
         name, container = service.name, service.task.container
         yield from _check_socket(service)
-        if name not in served and list_host_ports_called(service) - everywhere:
+        # Without a port, `localhost` is usually the service's own public name.
+        if name not in served and list_host_ports_called(service) - everywhere - {0}:
             yield (
                 f"{name} names its host, where it reaches published ports, but only those programs "
                 f"on the host's network that run on the same node; {_PIN_HINT}"
