@@ -30,6 +30,7 @@ from dray.scheduler.planning.placement import (
 )
 from dray.scheduler.planning.placement.conditions import parse_service_reference
 from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.reconcile.data.host_groups import get_host_ties
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_peer_nodes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
@@ -158,7 +159,7 @@ def unmovable_services(
             unmovable.add(key)
         if neighbours := _colocated_services(key, spec):
             unmovable |= {key, *neighbours}
-    return frozenset(unmovable)
+    return frozenset(unmovable.union(get_host_ties(snapshot)))
 
 
 def _colocated_services(key: ServiceKey, spec: ServiceSpec) -> list[ServiceKey]:

@@ -6,6 +6,7 @@ import pytest
 
 from dray.deploy.host_notes import check_host_assumptions
 from dray.model import NodeCondition, ServiceKey
+from dray.scheduler.planning.rebalance import unmovable_services
 from dray.scheduler.planning.reconcile.data.host_groups import get_host_ties
 from tests.builders import a_record
 from tests.compose_views import project_of
@@ -102,6 +103,13 @@ def test_a_group_fails_over_together_or_waits_for_its_data(paths, count) -> None
     world.conditions[node] = NodeCondition.DOWN
     world.settle()
     assert [len(world.tasks[number]) for number in _list_used_nodes(world)] == [2] * count
+
+
+def test_rebalancing_leaves_tied_services_alone() -> None:
+    """It would move them one by one."""
+    world = _deploy(World.of(), app={"ipc": "host"}, store={"ipc": "host"}, other={})
+    unmovable = unmovable_services(world.snapshot(), world.observed(), lambda _: True)
+    assert {key.service for key in unmovable} == {"app", "store"}
 
 
 def test_a_drain_moves_the_whole_group() -> None:
