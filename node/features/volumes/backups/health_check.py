@@ -34,6 +34,7 @@ from dray.node.features.volumes.backups.core.trial_container import (
 )
 from dray.node.runtime.core.exits import OUTPUT_BYTES_MAX, format_output_tail
 from dray.node.runtime.interface import Container, ContainerState, LogQuery, Refused, Runtime
+from dray.node.volumes.inventory.files import read_contents
 from dray.units import format_duration
 
 POLL_INTERVAL_S: Final = 0.2
@@ -94,6 +95,7 @@ async def check_restored_data(
             healthcheck=check.healthcheck,
             node_hostname=socket.gethostname(),
         )
+        before = await asyncio.to_thread(_find_databases, directories)
         # By name: the engine may create the container although the call fails.
         cleanup.push_async_callback(lambda: _run_to_completion(runtime.remove(request.name)))
         created = await _run_to_completion(steps.create_copy(source, request))
@@ -102,7 +104,25 @@ async def check_restored_data(
         after_s = await _wait_until_healthy(
             runtime, clock, container_id, service, check.healthy_timeout_s
         )
+    for name, database in (await asyncio.to_thread(_find_databases, directories)).items():
+        # Redis writes its first file whenever it first saves, so that proves nothing.
+        if database not in ("", "Redis") and before.get(name) == "":
+            raise FailedPrecondition(
+                f"the backup of {name} has no {database} database: {service} created an empty one",
+                hint="check where the service stores its data, or verify another backup",
+            )
     return f"{service} became healthy on it after {after_s:.1f} s"
+
+
+def _find_databases(directories: Mapping[str, str]) -> dict[str, str]:
+    """Return each directory's kind of database, or ""; one in doubt is left out. Blocks."""
+    databases = {}
+    for name, path in directories.items():
+        with contextlib.suppress(OSError):
+            contents = read_contents(path)
+            if contents.database or not contents.is_partial:
+                databases[name] = contents.database
+    return databases
 
 
 async def remove_leftover_containers(runtime: Runtime, cluster_id: ClusterId) -> None:

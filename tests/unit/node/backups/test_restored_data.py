@@ -131,6 +131,19 @@ def live(tmp_path: Path) -> Path:
     return tmp_path / "live"
 
 
+async def test_a_database_that_the_trial_creates_fails_the_verification(node: Node) -> None:
+    """One that the restored data already has passes."""
+
+    async def initialize(elapsed_s: float) -> None:
+        await asyncio.to_thread((node.restored / "pg/PG_VERSION").write_text, "17")
+        await node.become_healthy(elapsed_s)
+
+    async with node.run_service():
+        with pytest.raises(FailedPrecondition, match="has no PostgreSQL database"):
+            await node.check(initialize)
+        assert "became healthy" in await node.check(initialize)
+
+
 async def test_only_restored_data_is_writable_and_no_socket_is_mounted(node: Node, live) -> None:
     """Read-only mounts stay, unless a socket is in them."""
     node.engine.volume_directories["shop_other"] = str(live / "sockets")
