@@ -206,15 +206,17 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
 
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
 
-        from dray.cli.wait.drained import predict_drain_problems
+        from dray.cli.wait.drained import DrainProblems, predict_drain_problems
         from dray.model import Availability
 
         wanted: Availability = Availability[name]
         for node in args.nodes:
             is_drained = wanted is Availability.DRAIN
             predict = partial(predict_drain_problems, node=node)
-            problems = context.call(predict) if is_drained else ()
-            _update_node(context, node, availability=wanted)
+            problems = context.call(predict) if is_drained else DrainProblems()
+            warnings = _update_node(context, node, availability=wanted)
+            if any("anonymous volume" in warning for warning in warnings):  # printed already
+                problems = problems._replace(data_left_behind_warning="")
             print(f"node {node}: {wanted.name.lower()}", file=context.out)
             for problem in filter(None, problems):
                 context.warn(f"node {node}: {problem}")
@@ -278,9 +280,9 @@ def _edit_taints(args: argparse.Namespace, context: Context) -> ExitCode:
     return run_taint_command(args, context)
 
 
-def _update_node(context: Context, node: str, **changes: Any) -> None:
-
-    context.call(lambda client: client.update_node(node, **changes))
+def _update_node(context: Context, node: str, **changes: Any) -> tuple[str, ...]:
+    """Change a node; print and return the response's warnings."""
+    return context.call(lambda client: client.update_node(node, **changes)).header.warnings
 
 
 def _remove_nodes(args: argparse.Namespace, context: Context) -> ExitCode:

@@ -21,7 +21,7 @@ from dray.scheduler.features.cluster.core.cluster_settings import (
     set_network_encryption,
     update_cluster,
 )
-from dray.scheduler.features.cluster.core.node_data import find_data_loss
+from dray.scheduler.features.cluster.core.node_data import find_data_loss, list_drain_warnings
 from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_node
@@ -85,9 +85,13 @@ class NodeHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return nodes.update_node(snapshot, request.node, change, call)
 
+        before = self._states.current()  # afterwards, the tasks may have moved already
         result = await self._writer.commit_or_dry_run(request, draft)
         state = result.state
         node = state.node_view(find_node(state.snapshot, request.node))
+        if change.availability is Availability.DRAIN and before.leader_state:
+            observed, node_id = before.leader_state.observed.nodes, node.record.node_id
+            result = result.with_warnings(list_drain_warnings(before.snapshot, observed, node_id))
         return dataclasses.replace(result, reply=dataclasses.replace(result.reply, node=node))
 
     @Rpc(

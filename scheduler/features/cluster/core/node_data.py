@@ -1,4 +1,4 @@
-"""Finds the data that the cluster gives up when it removes a node."""
+"""Finds the data that the cluster gives up when it drains or removes a node."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dray.errors import FailedPrecondition
+from dray.model import SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
@@ -17,6 +18,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     stale_copy_on,
     volume_display_name,
 )
+from dray.scheduler.planning.reconcile.data.member_sets import list_member_pins
 from dray.scheduler.planning.reconcile.data.users import list_mounts
 from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.planning.replication.trial_placement import list_slots
@@ -43,7 +45,10 @@ def find_data_loss(
     pins = (pin for pin in snapshot.volume_pins.values() if _has_local_data(snapshot, pin))
     found = (_find_last_copy(snapshot, nodes, pin, node_id) for pin in pins)
     lost = sorted(data for data in found if data and data.name not in moving)
-    lost += _list_anonymous_data(snapshot, nodes, node_id)
+    drain = f"`dray node drain {snapshot.nodes[node_id].name}`"
+    advice = f"copy it to a named volume, or give it up with {drain} or `dray volume rm`"
+    anonymous = _list_anonymous_data(snapshot, nodes, node_id)
+    lost += (_Data(_name_anonymous_volume(slot, path), advice) for slot, path in anonymous)
     if not lost:
         return None
     names = join_truncated([data.name for data in lost], _NAMES_SHOWN_MAX)
@@ -52,6 +57,22 @@ def find_data_loss(
         hint=f"first {lost[0].advice}; with --force the data stays on the host, but the cluster "
         "loses it",
     )
+
+
+def list_drain_warnings(
+    snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId
+) -> Iterator[str]:
+    """Yield the files that a drain leaves behind; a task with pinned data stays with them."""
+    names = [
+        _name_anonymous_volume(slot, path)
+        for slot, path in _list_anonymous_data(snapshot, nodes, node_id)
+        if not list_member_pins(snapshot, slot)
+    ]
+    if names:
+        yield (
+            f"the data of {join_truncated(names, _NAMES_SHOWN_MAX)} stays on "
+            f"{snapshot.nodes[node_id].name}: a task on another node starts without it"
+        )
 
 
 def _has_local_data(snapshot: Snapshot, pin: VolumePin) -> bool:
@@ -90,7 +111,7 @@ def _find_last_copy(
 
 def _list_anonymous_data(
     snapshot: Snapshot, nodes: NodeObservations, node_id: NodeId
-) -> Iterator[_Data]:
+) -> Iterator[tuple[SlotKey, str]]:
     """Yield the anonymous volumes with files whose slots have not started anew elsewhere."""
     node = nodes.get(node_id)
     if node is None or not node.anonymous_data:
@@ -100,10 +121,8 @@ def _list_anonymous_data(
     for other, assignment in snapshot.assignments.items():
         if other != node_id:
             waiting.difference_update(task.slot for task in assignment.tasks)
-    drain = f"`dray node drain {snapshot.nodes[node_id].name}`"
-    for slot, path in sorted(node.anonymous_data):
-        if slot in waiting:
-            yield _Data(
-                f"{slot.project}/{slot.service}.{slot.slot} (an anonymous volume at {path})",
-                f"copy it to a named volume, or give it up with {drain} or `dray volume rm`",
-            )
+    yield from ((slot, path) for slot, path in sorted(node.anonymous_data) if slot in waiting)
+
+
+def _name_anonymous_volume(slot: SlotKey, path: str) -> str:
+    return f"{slot.project}/{slot.service}.{slot.slot} (an anonymous volume at {path})"

@@ -6,7 +6,7 @@ import pytest
 
 from dray.errors import FailedPrecondition
 from dray.model import AttemptReport, AttemptState, Mount, MountKind
-from dray.scheduler.features.cluster.core.node_data import find_data_loss
+from dray.scheduler.features.cluster.core.node_data import find_data_loss, list_drain_warnings
 from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.intents import choose_destination
 from dray.scheduler.features.volumes.core.promotion import is_copy_lost, is_failover_due
@@ -94,6 +94,13 @@ def test_a_removal_loses_the_data_that_only_its_node_has(view, node, expected):
     """The error says what to do first."""
     loss = find_data_loss(view.snapshot, view.observed.nodes, node)
     assert expected in str(loss) if expected else loss is None
+
+
+@pytest.mark.parametrize(("task_node", "count"), [(3, 1), (2, 0)])
+def test_a_drain_warns_of_the_anonymous_data_that_it_leaves_behind(task_node, count):
+    """Not of a volume that its task has left earlier."""
+    view = with_anonymous_data(task_node)
+    assert len(list(list_drain_warnings(view.snapshot, view.observed.nodes, N3))) == count
 
 
 @pytest.mark.parametrize("holders", [(), (N2,)])
