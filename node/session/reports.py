@@ -36,6 +36,7 @@ from dray.model import (
     NodeUsage,
     SlotKey,
     TaskUsage,
+    has_data,
 )
 from dray.names import TaskId
 from dray.node.agent.agent import Agent
@@ -50,8 +51,10 @@ from dray.node.runtime.core.volumes import (
 from dray.node.runtime.interface import Runtime, Volume
 from dray.node.system.faults import FaultRegistry
 from dray.node.system.signals import wait_at_most
+from dray.node.volumes.inventory.files import has_lasting_database
+from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.pool.runtime import list_unreadable_volumes
-from dray.views import Orphan
+from dray.views import Orphan, SecondServer
 
 # After a message; changes within this time are the next one.
 ATTEMPT_REPORT_DEBOUNCE_S: Final = 0.02
@@ -60,6 +63,7 @@ USAGE_REPORT_INTERVAL_S: Final = 5.0
 PULL_REPORT_INTERVAL_S: Final = 1.0
 VOLUME_REPORT_INTERVAL_S: Final = 60.0
 UNREADABLE_REPORT_INTERVAL_S: Final = 5.0  # the pool may be mounted late
+SERVER_CHECK_TIMEOUT_S: Final = 2.0
 # Below the write lease, so that the loss which a failover states covers files that were not seen.
 EMPTY_VOLUME_POLL_INTERVAL_S: Final = 2.0
 
@@ -222,6 +226,9 @@ class StatusReporter:
         listed: tuple[NodeVolume, ...] | None = None
         unreadable: frozenset[str] = frozenset()
         inspector = AnonymousVolumeInspector(self._runtime, self._agent.list_slot_tasks)
+        data = DataInspector(self._runtime)
+        servers: tuple[SecondServer, ...] = ()
+        check_at_s = 0.0
         while True:
             cluster_id = self._agent.cluster_id
             assert cluster_id is not None
@@ -237,17 +244,42 @@ class StatusReporter:
                 dispensable = await inspector.list_dispensable(listed)
                 if volumes is not None:
                     unreadable = await list_unreadable_volumes(self._runtime, volumes)
+                databases = await inspector.list_databases(dispensable)
+                # Not before the first report, nor for each of many new volumes.
+                if sent is not None and self._clock.monotonic_s() >= check_at_s:
+                    check_at_s = self._clock.monotonic_s() + VOLUME_REPORT_INTERVAL_S / 2
+                    with contextlib.suppress(DrayError, TimeoutError):
+                        servers = await self._list_second_servers(data)
                 marked = (
                     replace(
-                        v, is_dispensable=v.name in dispensable, is_unreadable=v.name in unreadable
+                        v,
+                        is_dispensable=v.name in dispensable,
+                        has_database=v.name in databases,
+                        is_unreadable=v.name in unreadable,
                     )
                     for v in listed
                 )
-                if (report := VolumeReport(True, tuple(marked))) != sent:
+                if (report := VolumeReport(True, tuple(marked), second_servers=servers)) != sent:
                     await send(report)
                     sent = report
             interval_s = UNREADABLE_REPORT_INTERVAL_S if unreadable else VOLUME_REPORT_INTERVAL_S
             await wait_at_most(self._wait_for_volume_change(number, inspector), interval_s)
+
+    async def _list_second_servers(self, data: DataInspector) -> tuple[SecondServer, ...]:
+        entries = {
+            task_id: self._agent.get_attempt_spec(state).spec_entry
+            for task_id, state in self._agent.tasks.states.items()
+            if state.state is AttemptState.RUNNING
+        }
+        async with asyncio.timeout(SERVER_CHECK_TIMEOUT_S):
+            return await data.list_second_servers(
+                {
+                    key
+                    for key, e in entries.items()
+                    if has_data(e.template.container) and not e.is_job
+                },
+                {key for key, entry in entries.items() if entry.confinement is not None},
+            )
 
     async def _wait_for_volume_change(
         self, number: int, inspector: AnonymousVolumeInspector
@@ -330,6 +362,12 @@ class AnonymousVolumeInspector:
         self.empty = await asyncio.to_thread(_filter_empty, known) if known else {}
         unused = [name for name, slot in slots.items() if await self._is_unused(name, slot)]
         return {*self.empty, *unused}
+
+    async def list_databases(self, dispensable: set[str]) -> set[str]:
+        """Return the names of the other anonymous volumes that have a database."""
+        paths = {n: path for n, path in self._directories.items() if path and n not in dispensable}
+        names = (name for name, path in paths.items() if has_lasting_database(path))
+        return await asyncio.to_thread(set, names) if paths else set()
 
     async def has_new_files(self) -> bool:
         """Return whether one of the empty volumes has got a file; the engine is not asked."""

@@ -734,7 +734,8 @@ class DockerRuntime:
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume, in place of those that were added before."""
         request = VolumeRequest(label_volume_name(name), labels=labels)
-        async with self._keepers.release(name):
+        # Without labels it is no longer reported, so the leader would never release it.
+        async with self._keepers.release(name, is_final=not labels):
             result = await self._delete(_get_volume_path(request.name))
             created = result or (await self._create_volume(request) if labels else None)
         if isinstance(created, Refused):

@@ -246,15 +246,15 @@ class VolumeKeepers:
             await _remove_container(self._client, entry["Id"])
 
     @contextlib.asynccontextmanager
-    async def release(self, name: str) -> AsyncIterator[None]:
-        """Remove a volume's keeper for the block; it returns if the volume is still there."""
+    async def release(self, name: str, *, is_final: bool = False) -> AsyncIterator[None]:
+        """Remove a volume's keeper for the block; unless final, it returns with the volume."""
         async with self._locks.setdefault(name, asyncio.Lock()):
             keeper = await self._find("containers", _NAME_PREFIX + name, "/json")
             cluster_id = (keeper["Config"].get("Labels") or {}).get(KEEPER_LABEL) if keeper else ""
             if keeper and cluster_id:
                 await _remove_container(self._client, keeper["Id"])
             yield
-            if cluster_id:
+            if cluster_id and not is_final:
                 with contextlib.suppress(DrayError):  # `keep_unused` reports it
                     await self._keep(name, cluster_id)
 

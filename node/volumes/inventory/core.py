@@ -83,4 +83,4 @@ def describe_rival(own: DatabaseUse, rival: DatabaseUse, *, is_tenant: bool) -> 
         subject, fix = service, f"; run `dray stop {service}`"
     else:
         subject, fix = f"container {other.name}", f"; run `docker stop {other.name}` on the node"
-    return f"{subject} uses the database in {data}, and a second server would corrupt it{fix}"
+    return f"{subject} uses the database in {data}, and two servers can corrupt it{fix}"

@@ -30,6 +30,7 @@ _DATABASE_BY_FILE: Final = {
     "mnesia": "RabbitMQ",
     "node.lock": "Elasticsearch",
 }
+_POSTGRES_SUBDIRECTORIES: Final = ("data", "pgdata", *(f"{n}/docker" for n in range(18, 26)))
 _Result = TypeVar("_Result")
 
 
@@ -78,6 +79,14 @@ def read_contents(path: str) -> Contents:
             break
     return Contents(
         True, has_files or is_partial, database, directory, size_bytes, is_partial, modified_unix_s
+    )
+
+
+def has_lasting_database(directory: str) -> bool:
+    """Return whether a database that is no cache is at the top of a directory; blocks briefly."""
+    names = (name for name, kind in _DATABASE_BY_FILE.items() if kind != "Redis")
+    return any(os.path.lexists(f"{directory}/{name}") for name in names) or any(
+        os.path.lexists(f"{directory}/{inner}/PG_VERSION") for inner in _POSTGRES_SUBDIRECTORIES
     )
 
 

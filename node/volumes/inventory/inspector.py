@@ -7,6 +7,7 @@ import contextlib
 import os
 import posixpath
 import weakref
+from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -21,20 +22,23 @@ from dray.node.runtime.setups import ContainerSetup
 from dray.node.volumes.capture.mounts import is_within
 from dray.node.volumes.inventory.core import DatabaseUse, describe_rival, find_rival
 from dray.node.volumes.inventory.files import Contents, PathReader, read_contents
-from dray.views import DataEntry, DataInventory, DataQuery, DataWriter
+from dray.views import DataEntry, DataInventory, DataQuery, DataWriter, SecondServer
 
 NAMES_MAX: Final = 1_000  # of one query
 _WRITERS_MAX: Final = 10  # of one entry
+_SECOND_SERVERS_MAX: Final = 100
 _CONCURRENT_READS_MAX: Final = 16  # of one query
 
 
 class DataInspector:
-    """Reads the engine and the file system anew for each call, so it costs nothing at rest."""
+    """Reads the engine and the file system only when it is called."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
         self._paths = PathReader()
         self._locks = weakref.WeakValueDictionary[str, asyncio.Lock]()
+        self._sharing_ids: list[str] = []
+        self._shared_uses: list[DatabaseUse] = []
 
     async def inspect(self, query: DataQuery) -> DataInventory:
         """Return the volumes and paths of a query that exist."""
@@ -95,6 +99,30 @@ class DataInspector:
                 if (rival := find_rival(use, running, is_job=is_job))
             )
             yield next(reasons, "")
+
+    async def list_second_servers(
+        self, task_ids: Collection[str], tenant_ids: Collection[str]
+    ) -> tuple[SecondServer, ...]:
+        """Return those of some running tasks beside which another server has started.
+
+        Files are read only when the containers that share a mount have changed.
+        """
+        containers = await self._runtime.list_mounts() if task_ids else ()
+        counts = Counter(path for container in containers for path in container.writable_paths)
+        ids = [c.container_id for c in containers if any(counts[p] > 1 for p in c.writable_paths)]
+        if ids != self._sharing_ids:
+            setups = await self._read_setups(ids)
+            self._shared_uses = [use for s in setups for use in await self._list_databases(s)]
+            self._sharing_ids = ids
+        return tuple(
+            SecondServer(
+                use.setup.project,
+                use.setup.service,
+                describe_rival(use, rival, is_tenant=use.setup.task_id in tenant_ids),
+            )
+            for use in self._shared_uses
+            if use.setup.task_id in task_ids and (rival := find_rival(use, self._shared_uses))
+        )[:_SECOND_SERVERS_MAX]
 
     async def _locate(self, name: str) -> tuple[str, str] | None:
         """Return a volume's or path's directory (empty: remote) and project; None: it is absent."""

@@ -8,6 +8,7 @@ from typing import Final
 
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.features.volumes.core import problems
+from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
@@ -25,9 +26,11 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
 
 
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
+    nodes = state.leader_state.observed.nodes if state.leader_state else {}
     return {
         "volumes": partial(problems.list_replication_symptoms, state.snapshot),
         "databases": partial(problems.list_server_symptoms, state.snapshot),
+        "data": partial(list_data_symptoms, state.snapshot, nodes),
         "operations": partial(problems.list_operation_symptoms, state.snapshot),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),
     }

@@ -126,6 +126,17 @@ async def test_of_two_simultaneous_starts_one_waits(engine):
     assert (first, "dray stop" in second) == ("", True)
 
 
+async def test_a_server_that_starts_beside_a_running_task_is_reported(engine):
+    """The report ends with that container."""
+    inspector = DataInspector(engine)
+    engine.add("own", labels=label_task(task="own"))
+    engine.add("shop-db-1", labels=COMPOSED)
+    [second] = await inspector.list_second_servers({"own"}, ())
+    assert (second.service, "docker stop shop-db-1" in second.message) == ("db", True)
+    del engine.setups["shop-db-1"]
+    assert not await inspector.list_second_servers({"own"}, ())
+
+
 async def test_an_inventory_has_existing_paths_with_their_foreign_writers(engine, tmp_path):
     """The container uses another path to the same directory."""
     engine.add("shop-db-1", source="link", labels=COMPOSED)

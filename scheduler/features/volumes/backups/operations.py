@@ -19,7 +19,7 @@ from dray.cluster.backup_jobs import (
     VolumeBackupJob,
 )
 from dray.cluster.backup_tags import SnapshotKind, format_tags
-from dray.errors import DrayError, PeerMisbehaved, Unavailable
+from dray.errors import DrayError, FailedPrecondition, PeerMisbehaved, Unavailable
 from dray.model import ONLY_BY_HAND, Hook, NodeRecord
 from dray.scheduler.features.volumes.backups.repositories import Activity, OnProgress, Repositories
 from dray.scheduler.features.volumes.backups.results import ResultStore
@@ -33,6 +33,10 @@ from dray.scheduler.features.volumes.core.backups.volumes import (
     group_with,
     list_policy_volumes,
     require_pin,
+)
+from dray.scheduler.features.volumes.core.inventory.findings import (
+    ANONYMOUS_DATABASE_FIX,
+    describe_anonymous_database,
 )
 from dray.scheduler.planning.reconcile.data.copies import is_node_lost, pinned_node_name
 from dray.scheduler.state.environment import SchedulerEnvironment
@@ -79,12 +83,14 @@ class BackupOperations:
         """
         snapshot = self.environment.mirror.snapshot
         saved: dict[str, SavedSnapshot] = {}
+        gaps = {volume.name_on_node: self._describe_gap(snapshot, volume) for volume in group}
 
         def collect(report: BackupReport) -> None:
             if report.saved is not None:
-                saved[report.saved.name] = report.saved
+                warnings = filter(None, (gaps.get(report.saved.name), report.saved.warning))
+                made = saved[report.saved.name] = replace(report.saved, warning="; ".join(warnings))
                 self.activity.changed_targets.add(target.name)
-                on_saved(self.describe_saved(report.saved, target))
+                on_saved(self.describe_saved(made, target))
 
         async with self.activity.share(target.name):
             started_s = self.environment.clock.unix_s()
@@ -106,6 +112,10 @@ class BackupOperations:
                 await self.results.record_backup(
                     member, target.spec.url, started_s, made.warning, made.snapshot.tags
                 )
+
+    def _describe_gap(self, snapshot: Snapshot, volume: PolicyVolume) -> str:
+        gap = describe_anonymous_database(snapshot, self.repositories.observe_nodes(), volume.key)
+        return gap and f"{gap}, which this backup does not contain"
 
     def _plan_backup(self, snapshot: Snapshot, group: Sequence[PolicyVolume]) -> VolumeBackupJob:
         group_tag = f"{self.environment.random_bytes(8).hex()}:{len(group)}" if group[1:] else ""
@@ -176,6 +186,10 @@ class BackupOperations:
         snapshot = self.environment.mirror.snapshot
         node = self._find_data_node(snapshot, volume)
         user = find_service_task(snapshot, volume, "the verification")
+        if gap := self._describe_gap(snapshot, volume):
+            raise FailedPrecondition(
+                f"a health check would prove nothing: {gap}", hint=ANONYMOUS_DATABASE_FIX
+            )
         snapshots = await self.list_project_snapshots(target, volume.key.project, [node])
         chosen = catalog.select_backup(snapshots, volume, selection, snapshot.cluster)
         sources = [VerifiedSource(volume.name_on_node, chosen.snapshot_id)]

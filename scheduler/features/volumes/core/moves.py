@@ -17,6 +17,10 @@ from dray.model import (
 from dray.names import NodeId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.ownership.names import NameOwnership
+from dray.scheduler.features.volumes.core.inventory.findings import (
+    ANONYMOUS_DATABASE_FIX,
+    describe_anonymous_database,
+)
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
 from dray.scheduler.planning.reconcile import ObservedState
@@ -117,6 +121,8 @@ def check_move(
         raise FailedPrecondition(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"
         )
+    if gap := describe_anonymous_database(snapshot, observed, key):
+        raise FailedPrecondition(f"{gap}, which would stay behind", hint=ANONYMOUS_DATABASE_FIX)
     # Before asking the user to stop them.
     check_placement(snapshot, list_services(snapshot, key), target, observed, action="move")
     if trials and (reason := explain_misfit(snapshot, observed, key, node_id, trials)):

@@ -14,7 +14,13 @@ from datetime import UTC, datetime
 from typing import Final, TypeAlias
 
 from dray.cluster.upgrade_rules import format_names
-from dray.compose.checks.databases import identify_server, locate_database
+from dray.compose.checks.databases import (
+    find_database_mounts,
+    has_database_files,
+    identify_server,
+    is_known_server,
+    locate_database,
+)
 from dray.errors import FailedPrecondition
 from dray.model import JOB_KINDS, Availability, ServiceRecord, ServiceSpec
 from dray.names import NodeId
@@ -93,6 +99,11 @@ class _Decision:
                 self._decide_group(group, sorted(uses, key=self._weigh, reverse=True))
         for record in self._search.new_services:
             self._result.warnings += self._list_compose_leftovers(record)
+            if _has_anonymous_database(record.spec):
+                self._result.warnings.append(
+                    f"{record.spec.name} keeps its database in an anonymous volume, and starts "
+                    "empty after a rename, a drain or a failover: mount a named volume"
+                )
         self._result.warnings += self._list_unasked_nodes()
         return replace(self._result, warnings=list(dict.fromkeys(self._result.warnings)))
 
@@ -345,6 +356,16 @@ def _list_rival_servers(use: DataUse, entry: DataEntry, node: str) -> Iterator[F
                 f"`docker stop {writer.container}` and `docker rm {writer.container}`",
                 context={"field": f"services.{spec.name}"},
             )
+
+
+def _has_anonymous_database(spec: ServiceSpec) -> bool:
+    container = spec.task.container
+    return (
+        spec.mode.kind not in JOB_KINDS
+        and is_known_server(container)
+        and has_database_files(container)
+        and not find_database_mounts(container)
+    )
 
 
 def _label(name: str) -> str:

@@ -1,0 +1,81 @@
+"""Interprets what nodes report of running services: unprotected databases, and second servers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from dray.compose.checks.databases import find_database_mounts
+from dray.model import ContainerSpec, Mount, MountKind, ServiceKey, SlotKey, has_data
+from dray.scheduler.planning.reconcile.data.copies import NodeObservations
+from dray.scheduler.planning.reconcile.data.users import find_owner_slots, list_services
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
+from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
+from dray.views import Problem
+
+ANONYMOUS_DATABASE_FIX = "dump the database, mount a named volume at that path, and load the dump"
+
+
+def describe_anonymous_database(snapshot: Snapshot, nodes: NodeObservations, key: VolumeKey) -> str:
+    """Return which of a volume's services has its database in an anonymous volume; empty: none."""
+    pin = snapshot.volume_pins.get(key)
+    node = nodes.get(pin.node_id) if pin else None
+    for slot, path in _list_anonymous_databases(snapshot, node) if node else ():
+        is_user = slot.project == key.project and slot.service_key in list_services(snapshot, key)
+        if is_user and slot.slot in (find_owner_slots(snapshot, key) or {slot.slot}):
+            return f"the database of {slot.service} is in an anonymous volume at {path}"
+    return ""
+
+
+def list_data_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[Symptom]:
+    """Yield the databases that have a second server, or that miss the volume meant for them."""
+
+    def build(topic: str, key: ServiceKey, message: str, step: str) -> Symptom:
+        subject = f"{key.project}/{key.service}"
+        problem = Problem("database", subject, key.project, key.service, "", message, step)
+        return Symptom(topic, 0.0, problem)
+
+    for node in nodes.values():
+        for conflict in node.second_servers:
+            if (key := ServiceKey(conflict.project, conflict.service)) in snapshot.services:
+                step = f"stop that container, or run dray stop {key.project}/{key.service}"
+                yield build("second server", key, conflict.message, step)
+        for slot, path in _list_anonymous_databases(snapshot, node):
+            mounts = snapshot.services[slot.service_key].spec.task.container.mounts
+            if any(_is_meant_for(mount, path) for mount in mounts):
+                message = (
+                    f"its database is in an anonymous volume at {path}, not in the volume that it "
+                    "mounts, so backups, replicas and moves lack it"
+                )
+                yield build("anonymous database", slot.service_key, message, ANONYMOUS_DATABASE_FIX)
+
+
+def _list_anonymous_databases(
+    snapshot: Snapshot, node: NodeObservation
+) -> Iterator[tuple[SlotKey, str]]:
+    """Yield the slots and paths, for the services that have other data too."""
+    for slot, path in sorted(node.anonymous_data):
+        record = snapshot.services.get(slot.service_key)
+        if record is None or not has_data(container := record.spec.task.container):
+            continue
+        if any(mount.source and mount.target.rstrip("/") == path for mount in container.mounts):
+            continue  # an earlier revision has left it
+        if (slot, path) in node.anonymous_databases or _hides_database_mount(container, path):
+            yield slot, path
+
+
+def _hides_database_mount(container: ContainerSpec, path: str) -> bool:
+    """Return whether a path is a well-known data directory below one of the container's mounts."""
+    anonymous = Mount(MountKind.VOLUME, "anonymous", path)
+    mounts = find_database_mounts(replace(container, mounts=(*container.mounts, anonymous)))
+    return anonymous in mounts and any(_is_below(path, m.target) for m in container.mounts)
+
+
+def _is_meant_for(mount: Mount, path: str) -> bool:
+    is_near = _is_below(path, mount.target) or _is_below(mount.target, path)
+    return is_near and bool(mount.source) and not mount.read_only
+
+
+def _is_below(path: str, directory: str) -> bool:
+    return path.startswith(f"{directory.rstrip('/')}/")

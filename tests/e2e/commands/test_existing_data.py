@@ -1,0 +1,42 @@
+"""A project takes over the volume that `docker compose` has left on one node."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from tests.e2e.cluster import Cluster
+
+COMPOSE: Final = """
+name: heir
+services:
+  db:
+    image: dray-test/busybox:1
+    command: [sleep, 1d]
+    stop_grace_period: 0s
+    volumes: ["data:/pg"]
+    deploy: {update_config: {monitor: 0s}}
+volumes: {data: {}}
+"""
+
+
+@pytest.mark.timeout(180)
+def test_a_foreign_volume_gets_one_server_and_outlives_its_project(cluster: Cluster) -> None:
+    """Only its files show that it has a database."""
+    host = cluster.lab.host(2)
+    run = ["docker", "run", "-d", "--name", "old-db", "-v", "heir_data:/pg", "dray-test/busybox:1"]
+    host.exec([*run, "sleep", "1d"])
+    try:
+        host.exec(["docker", "exec", "old-db", "touch", "/pg/PG_VERSION"])
+        cluster.up(COMPOSE, "--detach")
+        cluster.wait(lambda: "old-db" in str(cluster.tasks("heir", "db")), "the task waits")
+    finally:
+        host.exec(["docker", "rm", "-f", "old-db"])
+    cluster.wait(lambda: cluster.tasks("heir", "db")[0]["state"] == "running", "the task runs")
+    [volume] = cluster.json("volume", "ls", "-p", "heir")
+    assert (volume["key"], volume["node"]) == ("data", "host2")
+    cluster.dray("down", "-p", "heir", "--volumes", "--timeout", "60s")
+    listed = host.exec(["docker", "volume", "ls", "-qf", "name=heir_"]).stdout
+    assert listed.split() == ["heir_data"]
+    host.exec(["docker", "volume", "rm", "heir_data"])
