@@ -629,11 +629,10 @@ def _fit_counts(
     board: FreeCapacityTable, request: TaskRequest, rows: NDArray[np.intp]
 ) -> NDArray[np.int64]:
     """Return how many tasks fit on each row: int64[n_rows]."""
-    free = board.free[rows]
-    most: NDArray[np.int64] = free[:, TASK_COUNT_COLUMN].copy()
+    most: NDArray[np.int64] = board.free.T[TASK_COUNT_COLUMN][rows]
     for column in request.requested_columns:
         if column != TASK_COUNT_COLUMN:
-            have = free[:, column]
+            have = board.free.T[column][rows]
             fitting = np.where(have == UNLIMITED, UNLIMITED, have // request.amounts[column])
             np.minimum(most, fitting, out=most)
     if request.gpu is not None:

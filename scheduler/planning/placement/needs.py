@@ -53,10 +53,12 @@ def estimate_need(spec: ServiceSpec, usage: UsageRecord | None = None) -> Need:
     guess = guess_need(reserved, limits.memory_bytes)
     if usage is None or not usage.days:
         return guess
-    days = list(zip(DAY_WEIGHTS, usage.days, strict=False))
-    peak = max(weight * day.memory_bytes for weight, day in days)
-    wanted = max(w * day.memory_bytes * (KILL_FACTOR if day.was_killed else 1) for w, day in days)
-    cpu = max(weight * day.cpu_millis for weight, day in days)
+    peak = wanted = cpu = 0.0
+    for weight, day in zip(DAY_WEIGHTS, usage.days, strict=False):
+        size, millis = weight * day.memory_bytes, weight * day.cpu_millis
+        if size > peak or millis > cpu or day.was_killed:
+            peak, cpu = max(peak, size), max(cpu, millis)
+            wanted = max(wanted, size * KILL_FACTOR if day.was_killed else size)
     is_warm = usage.measured_s >= WARM_UP_S and peak > 0
     floor = Need(CPU_MILLIS_MIN, MEMORY_BYTES_MIN) if is_warm else guess
     memory_bytes = _add_margin(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
-from dray.model import AffinityTarget, ServiceKey
+from dray.model import AffinityTarget, ResourceReservations, ServiceKey
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import (
     UNLIMITED,
@@ -19,6 +19,7 @@ from dray.scheduler.planning.placement.node import TASK_COUNT_COLUMN
 AFFINITY_DEPTH_MAX: Final = 16
 """Limit of the length of a chain of affinities that is followed."""
 
+_NO_RESERVATIONS: Final = ResourceReservations()
 _SortKey: TypeAlias = tuple[int, int, float, bool, int]
 _SortPosition: TypeAlias = tuple[_SortKey, int]
 
@@ -123,6 +124,8 @@ def _task_size_relative_to_node(
 ) -> float:
     """Return the size of a task: its largest share of an average node, and GPUs above all else."""
     reservations = group.spec.task.reservations
+    if reservations == _NO_RESERVATIONS:
+        return 0.0
     share = float((reservation_row(reservations, view.resource_names) / average).max())
     gpu = reservations.gpu
     return share if gpu is None else share + gpu.count * gpu.millis_per_gpu

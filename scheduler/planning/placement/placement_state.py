@@ -283,8 +283,10 @@ class FreeCapacityTable:
 
     def fits_one_task(self, request: TaskRequest, rows: NDArray[np.intp]) -> NDArray[np.bool_]:
         """Return the rows with room for one more task: bool[n_rows]."""
-        fits: NDArray[np.bool_] = np.logical_and.reduce(
-            self.free[rows] >= request.free_amounts_min, axis=1
+        fits: NDArray[np.bool_] = (
+            self.free.T[TASK_COUNT_COLUMN][rows] > 0
+            if len(request.requested_columns) == 1  # it reserves nothing
+            else np.logical_and.reduce(self.free[rows] >= request.free_amounts_min, axis=1)
         )
         if request.gpu is not None:
             devices = self.usable_gpu_millis(request, rows)
@@ -305,9 +307,8 @@ class FreeCapacityTable:
         kind.is_stale[rows] = False
         fits = self.fits_one_task(kind.request, rows)
         fits &= kind.allowed_nodes[rows]
-        if len(rows) <= RANK_UNFILTERED_ROWS_MAX and (
-            kind.request.gpu is None or self._gpu_model_by_node is not None
-        ):
+        is_cheap = len(rows) <= RANK_UNFILTERED_ROWS_MAX or kind.request.scoring is not Scoring.PACK
+        if is_cheap and (kind.request.gpu is None or self._gpu_model_by_node is not None):
             kind.ranks[rows] = np.where(fits, self._compute_ranks(kind, rows), INFEASIBLE_RANK)
             return
         kind.ranks[rows] = INFEASIBLE_RANK
@@ -356,15 +357,17 @@ class FreeCapacityTable:
         self, request: TaskRequest, rows: NDArray[np.intp], earlier: NDArray[np.int64] | int = 0
     ) -> NDArray[np.int64]:
         """Return how full rows are with one more task, after `earlier` ones: int64[n_rows]."""
-        added = np.asarray(earlier + 1)
-        room = self.room[rows] - added[..., None] * request.need_row
-        capacity = self._view.capacity[rows]
+        added, capacity = earlier + 1, self._view.capacity.T  # single columns are indexed faster
+        cpu_left, memory_left = (
+            (self.room.T[column][rows] - added * request.need_row[column])
+            / np.maximum(capacity[column][rows], 1)
+            for column in (CPU, MEMORY)
+        )
         if request.scoring is Scoring.SPREAD:
-            share = (room / np.maximum(capacity[:, :2], 1)).sum(axis=1)
-            score = (2 - share) * SPREAD_SCORE_RESOLUTION
+            score = (2 - (cpu_left + memory_left)) * SPREAD_SCORE_RESOLUTION
         else:
-            counts = capacity[:, TASK_COUNT_COLUMN] - self.free[rows, TASK_COUNT_COLUMN] + added
-            score = score_load(room, capacity[:, :2], counts)
+            counts = capacity[TASK_COUNT_COLUMN][rows] - self.free.T[TASK_COUNT_COLUMN][rows]
+            score = score_load(1 - cpu_left, 1 - memory_left, counts + added)
         steps: NDArray[np.int64] = np.minimum(score, SCORE_MAX).astype(np.int64)
         return steps
 
@@ -374,7 +377,7 @@ class FreeCapacityTable:
         """Return how many more tasks a rule allows on each row: int64[n_rows]."""
         counts = np.full(len(rows), float(ROOM_TASKS_MAX))
         for column in _list_room_columns(request, rule):
-            np.minimum(counts, self.room[rows, column] / request.need_row[column], out=counts)
+            np.minimum(counts, self.room.T[column][rows] / request.need_row[column], out=counts)
         if rule is not RoomRule.ANY:
             counts[self._view.is_under_pressure[rows]] = 0
         whole: NDArray[np.int64] = np.maximum(counts, 0).astype(np.int64)
@@ -589,7 +592,9 @@ class PlacementState:
         n_nodes = len(view.nodes)
         ranks = np.full(n_nodes, INFEASIBLE_RANK, dtype=np.int64)
         unknown, stale = np.full(n_nodes, np.nan), np.ones(n_nodes, dtype=np.bool_)
-        return NodeRanking(request, board.scored_columns, allowed, ranks, unknown, stale)
+        ranking = NodeRanking(request, board.scored_columns, allowed, ranks, unknown, stale)
+        ranking.applied_change_count = len(self._changed_rows)  # all rows are stale already
+        return ranking
 
     def save_to_cache(self) -> None:
         """Cache the computed columns for later placements on this view or one derived from it.

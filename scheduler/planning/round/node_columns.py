@@ -7,11 +7,10 @@ objects, so that check is mostly an identity comparison.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Container, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Container, Hashable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from functools import cache, partial
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from dray.model import (
     Assignment,
@@ -25,6 +24,7 @@ from dray.model import (
     ServiceRecord,
     ServiceRevision,
     ServiceSpec,
+    TaskAssignment,
     UpdateOrder,
 )
 from dray.names import NodeId, TaskId
@@ -61,12 +61,12 @@ _UNKNOWN_CAPACITY: Final = NodeCapacity(0, 0)  # of a node that has not connecte
 _GroupKey: TypeAlias = tuple[
     ServiceKey, ServiceRevision, NodeId | None, ColocationGroup | None, frozenset[NodeId] | None
 ]
+_KnownTasks: TypeAlias = dict[Hashable, RunningTasks]
 _TIME_ZONE_FILES: Final = frozenset({"/etc/localtime", "/etc/timezone"})
 _PINNING_MOUNT_KINDS: Final = frozenset({MountKind.VOLUME, MountKind.BIND, MountKind.CLUSTER})
 
 
-@dataclass(frozen=True, slots=True)
-class _RowInputs:
+class _RowInputs(NamedTuple):
     """The values that a node's row was computed from."""
 
     record: NodeRecord
@@ -143,7 +143,7 @@ class ClusterViewBuilder:
             return None
         tasks = tuple(task for task in inputs.assignment.tasks if task.task_id not in task_ids)
         assignment = replace(inputs.assignment, tasks=tasks)
-        return _build_placement_node(snapshot, replace(inputs, assignment=assignment))
+        return _build_placement_node(snapshot, inputs._replace(assignment=assignment), {})
 
     def _update_view(
         self,
@@ -158,10 +158,11 @@ class ClusterViewBuilder:
         """
         for node_id in (*fresh, *removed):
             self.errors_by_node.pop(node_id, None)
+        known: _KnownTasks = {}
         view = call_catching_errors(
             lambda: update_placement_view(
                 last,
-                [_build_placement_node(snapshot, inputs) for inputs in fresh.values()],
+                [_build_placement_node(snapshot, inputs, known) for inputs in fresh.values()],
                 removed,
             )
         )
@@ -180,7 +181,7 @@ class ClusterViewBuilder:
         record = inputs.record
         alone = call_catching_errors(
             lambda: build_placement_view(
-                [_build_placement_node(snapshot, inputs)], self._rules
+                [_build_placement_node(snapshot, inputs, {})], self._rules
             ).nodes[0]
         )
         if not isinstance(alone, Exception):
@@ -297,7 +298,9 @@ def _are_inputs_unchanged(before: _RowInputs | None, now: _RowInputs) -> bool:
     )
 
 
-def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNode:
+def _build_placement_node(
+    snapshot: Snapshot, inputs: _RowInputs, known: _KnownTasks
+) -> PlacementNode:
     info = inputs.info
     return PlacementNode(
         inputs.record.node_id,
@@ -307,7 +310,7 @@ def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNo
         inputs.record.labels,
         inputs.record.taints,
         Platform() if info is None else info.platform,
-        tuple(_running_tasks(snapshot, inputs.assignment)),
+        tuple(_running_tasks(snapshot, inputs.assignment, known)),
         inputs.record.is_manager,
         "" if info is None else info.advertise_address,
         () if info is None else info.engine_labels,
@@ -320,34 +323,34 @@ def _build_placement_node(snapshot: Snapshot, inputs: _RowInputs) -> PlacementNo
     )
 
 
-def _running_tasks(snapshot: Snapshot, assignment: Assignment | None) -> Sequence[RunningTasks]:
-    """Return the tasks assigned to a node, grouped by revision."""
-    totals: Counter[tuple[ServiceKey, ServiceRevision]] = Counter()
-    ending: Counter[tuple[ServiceKey, ServiceRevision]] = Counter()
-    devices: dict[tuple[ServiceKey, ServiceRevision], list[tuple[str, ...]]] = {}
+def _running_tasks(
+    snapshot: Snapshot, assignment: Assignment | None, known: _KnownTasks
+) -> Sequence[RunningTasks]:
+    """Return the tasks assigned to a node, grouped by revision; nodes share equal entries."""
+    by_revision: dict[tuple[str, str, ServiceRevision], list[TaskAssignment]] = {}
     for task in () if assignment is None else assignment.tasks:
-        kind = (task.slot.service_key, task.service_revision)
-        totals[kind] += 1
-        ending[kind] += task.stop
-        if task.gpu_ids:
-            devices.setdefault(kind, []).append(task.gpu_ids)
+        kind = (task.slot.project, task.slot.service, task.service_revision)
+        by_revision.setdefault(kind, []).append(task)
     shares: list[RunningTasks] = []
-    for (service, revision), count in totals.items():
-        record = snapshot.service_revision(service, revision)
-        assert record is not None, f"revision {revision} of {service} is assigned and not kept"
-        spec = record.spec
-        shares.append(
-            RunningTasks(
+    for kind, tasks in by_revision.items():
+        stopping_count = sum([task.stop for task in tasks])
+        gpu_ids = tuple([task.gpu_ids for task in tasks if task.gpu_ids])
+        key = (kind, len(tasks), stopping_count, gpu_ids)
+        if key not in known:
+            service, revision = ServiceKey(*kind[:2]), kind[2]
+            record = snapshot.service_revision(service, revision)
+            assert record is not None, f"revision {revision} of {service} is assigned and not kept"
+            known[key] = RunningTasks(
                 service,
-                count,
-                spec.task.reservations,
-                spec,
-                tuple(devices.get((service, revision), ())),
-                is_pinned_by_volume=_has_pinning_mount(spec),
-                stopping_count=ending[(service, revision)],
-                estimated_need=find_need(snapshot, service, spec),
+                len(tasks),
+                record.spec.task.reservations,
+                record.spec,
+                gpu_ids,
+                is_pinned_by_volume=_has_pinning_mount(record.spec),
+                stopping_count=stopping_count,
+                estimated_need=find_need(snapshot, service, record.spec),
             )
-        )
+        shares.append(known[key])
     return shares
 
 

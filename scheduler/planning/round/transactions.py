@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from operator import attrgetter
 from typing import Final, assert_never
 
 from dray.model import Assignment, Epoch, StoreRevision, TaskAssignment
@@ -200,8 +201,8 @@ def _sort_steps(steps: Iterable[AssignmentStep]) -> list[AssignmentStep]:
     """
 
     def turn(step: AssignmentStep) -> tuple[bool, int, tuple[NodeId, ...]]:
-        begins = any(isinstance(edit, AddTaskEdit) for edit in step.edits)
-        return begins, len(step.node_ids), step.node_ids
+        node_ids = step.node_ids
+        return AddTaskEdit in map(type, step.edits), len(node_ids), node_ids
 
     return sorted(steps, key=turn)
 
@@ -272,11 +273,11 @@ class _BatchBuilder:
     def _estimate_assignment_bytes(self, node_id: NodeId) -> int:
         """Return an upper bound of what a node's assignment takes as it is now."""
         tasks = self._tasks_of_node(node_id).values()
-        services = {task.slot.service_key for task in tasks}
+        services = {(task.slot.project, task.slot.service) for task in tasks}
         names = sum(
-            len(key.project) + 4 * len(key.service) + _ENCODED_SERVICE_BYTES for key in services
+            [len(project) + 4 * len(name) + _ENCODED_SERVICE_BYTES for project, name in services]
         )
-        devices = sum(_estimate_gpu_ids_bytes(task) for task in tasks)
+        devices = sum([_estimate_gpu_ids_bytes(task) for task in tasks if task.gpu_ids])
         return (
             _ASSIGNMENT_OVERHEAD_BYTES
             + names
@@ -285,9 +286,9 @@ class _BatchBuilder:
         )
 
     def _build_assignment(self, node_id: NodeId) -> Assignment:
-        tasks = sorted(
-            self._tasks_of_node(node_id).values(), key=lambda task: (task.slot, task.task_id)
-        )
+        # As by `(slot, task_id)`, without the slow comparisons of dataclasses.
+        order = attrgetter("slot.project", "slot.service", "slot.slot", "task_id")
+        tasks = sorted(self._tasks_of_node(node_id).values(), key=order)
         cluster_id = self.snapshot.cluster.cluster_id
         return Assignment(cluster_id, node_id, self.epoch, StoreRevision(0), tuple(tasks))
 

@@ -33,13 +33,13 @@ import struct
 import sys
 from dataclasses import replace
 from itertools import groupby, pairwise
+from operator import attrgetter
 from typing import Final
 
 from dray.errors import DrayError, ErrorCode
 from dray.model import (
     Assignment,
     Epoch,
-    ServiceKey,
     ServiceRevision,
     SlotKey,
     StoreRevision,
@@ -59,8 +59,6 @@ _TASK_VARIANT_STRUCT: Final = struct.Struct("<QIQB")
 _DEVICE_LIST_HEADER: Final = struct.Struct("<IB")
 _CONCATENATED_IDS_PATTERN = re.compile(r"(?:[a-z2-7]{25}[aeimquy4])*", re.ASCII)
 
-_TaskVariant = tuple[ServiceRevision, Epoch, int]
-
 
 class DamagedValue(DrayError):
     """A stored value cannot be read. Nothing was changed.
@@ -72,6 +70,9 @@ class DamagedValue(DrayError):
     code = ErrorCode.DATA_LOSS
 
 
+_get_service_names: Final = attrgetter("slot.project", "slot.service")  # faster than `service_key`
+
+
 def pack_assignment(assignment: Assignment) -> bytes:
     """Return the stored form of an assignment, without its mod revision and specs.
 
@@ -79,9 +80,7 @@ def pack_assignment(assignment: Assignment) -> bytes:
         assignment: Its tasks are sorted by slot, then task id.
     """
     tasks = assignment.tasks
-    groups = [
-        (key, list(group)) for key, group in groupby(tasks, lambda task: task.slot.service_key)
-    ]
+    groups = [(key, list(group)) for key, group in groupby(tasks, _get_service_names)]
     assert all(one[0] < other[0] for one, other in pairwise(groups)), "tasks not sorted"
     devices = b"".join(
         [_pack_devices(number, task) for number, task in enumerate(tasks) if task.gpu_ids]
@@ -143,35 +142,30 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
     )
 
 
-def _pack_service(key: ServiceKey, tasks: list[TaskAssignment]) -> bytes:
+def _pack_service(key: tuple[str, str], tasks: list[TaskAssignment]) -> bytes:
     """Encode the tasks of one service."""
     count = len(tasks)
     assert count <= TASKS_PER_SERVICE_MAX, f"{count} tasks of {key}"
-    variants: dict[_TaskVariant, int] = {}
-    columns = [
-        variants.setdefault(
-            (
-                task.service_revision,
-                task.epoch,
-                _STOP_NEEDS_SUCCESSOR if task.needs_successor else task.stop,
-            ),
-            len(variants),
+    variants: dict[bytes, int] = {}
+    columns, slots, task_ids = [], [], []
+    for task in tasks:  # in one loop: most services have one task on a node
+        stop = _STOP_NEEDS_SUCCESSOR if task.needs_successor else task.stop
+        variant = _TASK_VARIANT_STRUCT.pack(
+            task.service_revision, task.epoch.generation, task.epoch.create_revision, stop
         )
-        for task in tasks
-    ]
-    project, service = key.project.encode(), key.service.encode()
+        columns.append(variants.setdefault(variant, len(variants)))
+        slots.append(task.slot.slot)
+        task_ids.append(task.task_id)
+    project, service = key[0].encode(), key[1].encode()
     parts = [
         _LENGTH_PREFIX.pack(len(project)),
         project,
         _LENGTH_PREFIX.pack(len(service)),
         service,
         _TASK_AND_VARIANT_COUNTS.pack(count, len(variants)),
-        *(
-            _TASK_VARIANT_STRUCT.pack(revision, epoch.generation, epoch.create_revision, stop)
-            for revision, epoch, stop in variants
-        ),
-        struct.pack(f"<{count}I", *[task.slot.slot for task in tasks]),
-        "".join([task.task_id for task in tasks]).encode("ascii"),
+        *variants,
+        struct.pack(f"<{count}I", *slots),
+        "".join(task_ids).encode("ascii"),
     ]
     if len(variants) > 1:
         parts.append(struct.pack(f"<{count}H", *columns))

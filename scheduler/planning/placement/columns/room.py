@@ -50,15 +50,17 @@ def compute_room(
 
 
 def score_load(
-    room: NDArray[np.float64], capacity: NDArray[np.int64], task_counts: NDArray[np.int64]
+    cpu_share: NDArray[np.float64],
+    memory_share: NDArray[np.float64],
+    task_counts: NDArray[np.int64],
 ) -> NDArray[np.float64]:
     """Return how loaded nodes are, in steps of `LOAD_RESOLUTION`: float64[n_rows].
 
     The used shares are squared. So the number of tasks decides among nodes with plenty of room,
     which limits what fails with one of them, and memory decides as they fill up.
     """
-    shares = 1 - room / np.maximum(capacity, 1)
-    shares *= shares
-    load = shares[:, MEMORY] + _CPU_WEIGHT * np.minimum(shares[:, CPU], 1 + shares[:, CPU] / 100)
+    cpu = cpu_share * cpu_share
+    # CPU beyond the capacity counts little, or it would outweigh memory.
+    load = memory_share * memory_share + _CPU_WEIGHT * np.minimum(cpu, 1 + cpu / 100)
     load += _TASK_COUNT_WEIGHT * task_counts / (task_counts + _TASK_COUNT_HALF)
     return load * LOAD_RESOLUTION
