@@ -687,7 +687,7 @@ class Operator:
         candidates = [
             host
             for host in action.rng.sample(managers, len(managers))
-            if not any(_has_volume(host, volume) for volume in kept)
+            if not any(_has_volume(host, volume) for volume in (*kept, "dumps"))
         ]
         with self._reserve(candidates) as host:
             action.fields.update(host=host.name, stops=_STOPPED_BY_DRAIN, detail="leave")
