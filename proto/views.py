@@ -160,7 +160,8 @@ def _render_dataclass(
         )
     attributes: list[str] = []
     declarations: list[str] = []
-    for field, comment in zip(descriptor.field, definition.member_comments, strict=True):
+    members = zip(descriptor.field, definition.member_comments, strict=True)
+    for field, comment in sorted(members, key=lambda member: "last" in member[1].hints):
         annotation, default = _choose_type_and_default(contract, field, comment)
         text = comment.text
         if field.name in required:

@@ -741,9 +741,9 @@ class OpenRelay:
             is here.
         send_bundle: Send such a bundle; NOT_FOUND: it is not here.
         tunnel_connection: Carry what both sides of a backup job's connection send.
-        inspect_data: Report what some volumes and host paths contain.
         transfer: The relay's `archive` pieces are for or from another node. None: they are the
             leader's.
+        inspect_data: Report what some volumes and host paths contain.
     """
 
     relay_id: bytes = b""
@@ -772,8 +772,8 @@ class OpenRelay:
     store_bundle: BundleArchive | None = None
     send_bundle: BundleArchive | None = None
     tunnel_connection: TunnelConnection | None = None
-    inspect_data: DataQuery | None = None
     transfer: TransferGrant | None = None
+    inspect_data: DataQuery | None = None
 
 
 @dataclass(frozen=True, slots=True)

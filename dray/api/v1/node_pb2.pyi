@@ -2552,7 +2552,9 @@ class OpenRelay(_message.Message):
 
     @_builtins.property
     def inspect_data(self) -> Global___DataQuery:
-        """Report what some volumes and host paths contain."""
+        """Report what some volumes and host paths contain.
+        python: last
+        """
 
     @_builtins.property
     def transfer(self) -> _replication_pb2.TransferGrant:
