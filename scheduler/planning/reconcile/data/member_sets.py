@@ -36,6 +36,11 @@ from dray.templates.swarm import ValueScope
 _INDEXES_MAX: Final = 3  # a write compares two snapshots, while the leader reads a third
 _NAMED_MEMBERS_MAX: Final = 5
 _LOG_DIRECTORY: Final = re.compile(r"^/var/log/|^(?!.*kafka).*/logs?/?$")  # Kafka's logs are data
+_STANDALONE_IMAGES: Final = frozenset({"mariadb", "mongo", "mysql", "postgres", "redis", "valkey"})
+_CLUSTER_OPTION: Final = re.compile(
+    "(?i)cluster|conf|galera|gtid|master|patroni"
+    "|primary|repl|server.id|shard|slave|standby|wal_|wsrep"
+)
 _COMPARED_MAX: Final = 32  # networks, and data paths, of one service
 
 
@@ -172,7 +177,8 @@ def _find_sets(snapshot: Snapshot, records: Sequence[ServiceRecord]) -> Iterator
 def _are_related(group: Sequence[ServiceRecord]) -> bool:
     """Return whether services are declared a set, are numbered alike, or one names another."""
     names = {record.spec.name for record in group}
-    if len({re.sub("[0-9]+|[-_][a-z]$", "", name) for name in names}) == 1:
+    is_numbered = len({re.sub("[0-9]+|[-_][a-z]$", "", name) for name in names}) == 1
+    if len(names) == 1 or (is_numbered and not all(_is_standalone(r.spec) for r in group)):
         return True
     for spec in (record.spec for record in group):
         container = spec.task.container
@@ -182,6 +188,17 @@ def _are_related(group: Sequence[ServiceRecord]) -> bool:
         if spec.dray.member_set or not names.isdisjoint(words):
             return True
     return False
+
+
+def _is_standalone(spec: ServiceSpec) -> bool:
+    """Return whether a service is a stock database that nothing configures for a cluster."""
+    container = spec.task.container
+    if get_image_name(container) not in _STANDALONE_IMAGES or is_sent(container.image.reference):
+        return False
+    if container.entrypoint or container.configs or len(container.mounts) > 1:
+        return False
+    texts = (*(container.command or ()), *(variable.name for variable in container.environment))
+    return not any(map(_CLUSTER_OPTION.search, texts))
 
 
 def _get_declared_name(record: ServiceRecord) -> str:

@@ -462,6 +462,21 @@ def test_a_set_is_only_presumed_if_nothing_else_connects_its_services(name, keys
     assert member_set.is_presumed is is_presumed
 
 
+@pytest.mark.parametrize(
+    ("keys", "is_presumed"),
+    [
+        ({"image": "postgres:17", "environment": {"POSTGRES_PASSWORD": "x"}}, True),
+        ({"image": "mongo:8", "command": "--replSet rs0"}, False),
+        ({"image": "redis:7", "command": "redis-server /data/redis.conf"}, False),
+    ],
+)
+def test_numbered_stock_databases_are_members_only_if_configured_so(keys, is_presumed):
+    """`risks` judges the others one by one."""
+    services = {name: service | keys for name, service in as_services(3).items()}
+    [member_set] = list_sets(Cluster(services).snapshot)
+    assert member_set.is_presumed is is_presumed
+
+
 @both_forms
 def test_members_that_break_during_an_update_keep_their_revision(form):
     """They lack their quorum, or have rebooted. The update goes on once they are back."""
