@@ -55,10 +55,12 @@ class HostTie:
 
 def find_host_ties(services: _Services) -> list[HostTie]:
     """Return the ties among services; only paths tie those of different projects."""
+    users = {key.project for key, spec in services.items() if _uses_host(spec)}  # usually few
     movable = {
         key: spec
         for key, spec in services.items()
-        if spec.mode.kind not in GLOBAL_KINDS
+        if key.project in users
+        and spec.mode.kind not in GLOBAL_KINDS
         and not 0 < spec.placement.replicas_per_node_max < spec.mode.replicas
     }
     ties = list(_find_path_ties(movable))
@@ -99,6 +101,17 @@ def list_host_ports_called(spec: ServiceSpec) -> set[int]:
 def acts_on_local_containers(spec: ServiceSpec) -> bool:
     """Return whether a service has Docker's socket, and sees only its node's containers there."""
     return reaches_docker(spec.task.container) and not is_label_proxy_service(spec)
+
+
+def _uses_host(spec: ServiceSpec) -> bool:
+    container, security = spec.task.container, spec.task.container.security
+    return bool(
+        container.extra_hosts
+        or security.ipc_mode
+        or security.pid_mode
+        or spec.task.network_mode is NetworkMode.HOST
+        or (container.mounts and MountKind.BIND in [mount.kind for mount in container.mounts])
+    )
 
 
 def _list_host_names(spec: ServiceSpec) -> list[str]:
