@@ -322,11 +322,12 @@ def _build_codec(cls: type[Any]) -> _Codec:
     descriptor = _find_descriptor(cls)
     hints = typing.get_type_hints(cls)
     names = [field.name for field in dataclasses.fields(cls)]
-    assert names == [field.name for field in descriptor.fields], (cls, descriptor.full_name)
+    assert sorted(names) == sorted(descriptor.fields_by_name), (cls, descriptor.full_name)
+    protos = [descriptor.fields_by_name[name] for name in names]
     rows: list[_FieldCodec] = []
     zeros: dict[str, Any] = {}
     required: list[str] = []
-    for field, proto in zip(dataclasses.fields(cls), descriptor.fields, strict=True):
+    for field, proto in zip(dataclasses.fields(cls), protos, strict=True):
         hint, is_optional = _unwrap_optional(hints[field.name])
         rows.append(_build_field_codec(cls, hint, is_optional, proto))
         if field.default is MISSING and field.default_factory is MISSING:
@@ -345,7 +346,7 @@ def _build_codec(cls: type[Any]) -> _Codec:
             if field_codec.converter.decode in _PASSTHROUGH_TYPES
             else field_codec.converter.decode,
         )
-        for proto, field_codec in zip(descriptor.fields, rows, strict=True)
+        for proto, field_codec in zip(protos, rows, strict=True)
     }
     return _Codec(cls, descriptor, tuple(rows), readers, zeros, tuple(required))
 
