@@ -1,0 +1,88 @@
+"""Upgrades a cluster of commit 8eed1854 whose data dray has not created."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import pytest
+
+from tests.compatibility import volumes
+from tests.compatibility.mixed import MixedCluster, list_running, unpack
+from tests.e2e.cluster import running
+from tests.lab.etcd import EtcdCluster
+from tests.lab.fixtures import LabFactory
+
+OLD_COMMIT: Final = "8eed1854"
+_SHOP: Final = """
+name: shop
+services:
+  db: &db
+    image: dray-test/busybox:1
+    command: [sleep, 1d]
+    stop_grace_period: 0s
+    volumes: ["data:/var/lib/mysql", "outer:/outer", "/var/lib/shop:/files"]
+    deploy: {placement: {constraints: [node.hostname == host2]}}
+  cart: {<<: *db, volumes: ["cart:/data"]}
+volumes:
+  data: {x-dray: {backup: {to: nas, schedule: "@every 10s"}}}
+  cart: {x-dray: {copies: 2}}
+  outer: {external: true}
+"""
+_BLOG: Final = """
+name: blog
+services:
+  db: {image: "dray-test/busybox:1", command: [sleep, 1d], volumes: ["data:/data"]}
+volumes: {data: {}}
+"""
+
+
+@pytest.mark.timeout(600)
+def test_missing_backups_begin_without_a_restart(lab_factory: LabFactory, tmp_path: Path) -> None:
+    """Data is also found on a node that is not upgraded yet, and `down --volumes` keeps it."""
+    lab = lab_factory(2)
+    first, second = lab.hosts
+    programs = unpack(OLD_COMMIT, tmp_path / "programs", (), ("host", "docker_api"))
+
+    def run_on(name: str, *command: str) -> str:
+        run = ["docker", "run", "--rm", "-v", f"{name}:/d", "dray-test/busybox:1"]
+        return second.exec([*run, *command]).stdout
+
+    for name in ("shop_data", "shop_cart", "outer", "blog_data"):
+        run_on(name, "touch", "/d/orders")
+    with EtcdCluster(1, tmp_path / "etcd", hosts=[first]) as etcd:
+        cluster = MixedCluster(lab, etcd, programs, "dray.cli")
+        cluster.init(first)
+        with running(cluster, [first], lab.hosts):
+            volumes.add_backup_target(cluster)
+            cluster.up(_SHOP, *volumes.WAIT)
+            before = list_running(lab)
+
+            cluster.programs = {}
+            cluster.schedulers[1].kill()
+            cluster.start_scheduler(first)
+            cluster.start_node(first)
+            cluster.wait_ready(2)
+            cluster.up(_BLOG, *volumes.WAIT)
+            assert "orders" in cluster.dray("exec", "blog/db", "ls", "/data")
+            assert not cluster.json("volume", "backups", "shop/data")
+            cluster.start_node(second)
+            cluster.wait(
+                lambda: bool(cluster.json("volume", "backups", "shop/data")),
+                "a scheduled backup",
+                deadline_s=150.0,
+                poll_s=5.0,
+            )
+            assert before.items() <= list_running(lab).items()
+
+            cluster.up(_SHOP.replace("== host2", "!= none"), *volumes.WAIT)  # allows a replica
+            cluster.dray("restart", "shop/cart", *volumes.WAIT)
+            replica = "ls /var/lib/dray/node/pool/mount/snapshots/shop_cart/*/subvolume/data/orders"
+            cluster.wait(
+                lambda: not first.exec(["sh", "-c", replica], check=False).returncode,
+                "a replica of the adopted volume",
+                deadline_s=90.0,
+                poll_s=1.0,
+            )
+            cluster.dray("down", "-p", "shop", "--volumes", *volumes.WAIT)
+            assert [run_on(name, "ls", "/d") for name in ("shop_data", "outer")] == ["orders\n"] * 2
