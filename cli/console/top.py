@@ -41,10 +41,14 @@ def _to_single_line_table(table: Table) -> RichTable:
     rich_table = RichTable(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="bold cyan")
     for column in table.columns:
         name = f"{column} ▾" if column == "CPU" and table.columns[0] == "SLOT" else column
-        rich_table.add_column(name, no_wrap=True, overflow="ellipsis")
+        # Rich narrows the columns that may wrap first, which keeps the figures whole.
+        may_shrink = column in ("CONDITION", "RESERVED")
+        rich_table.add_column(name, no_wrap=not may_shrink, overflow="ellipsis")
     for row in table.rows:
         style = _style_for_state(row[1])
-        rich_table.add_row(*(Text(cell, style if at == 1 else "") for at, cell in enumerate(row)))
+        rich_table.add_row(
+            *(Text(cell, style if at == 1 else "", no_wrap=True) for at, cell in enumerate(row))
+        )
     return rich_table
 
 

@@ -183,6 +183,6 @@ def _task_row(task: Task, now_s: float) -> tuple[str, ...]:
         task_state_label(task),
         task.node_name,
         f"{usage.cpu_millis / 10:.1f} %" if usage else "",
-        format_size(usage.memory_bytes) if usage else "",
+        format_size(usage.needed_bytes) if usage else "",
         since,
     )

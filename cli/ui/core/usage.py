@@ -41,7 +41,7 @@ def current_usage(tasks: Iterable[Task], nodes: Iterable[Node]) -> dict[str, Usa
         usage = task.usage
         if usage is None:
             continue
-        cpu, memory = use = (usage.cpu_millis, usage.memory_bytes)
+        cpu, memory = use = (usage.cpu_millis, usage.needed_bytes)
         usage_by_key[task_key(task)] = use
         slot = task.slot
         for key in (slot.project, service_key(slot.project, slot.service)):

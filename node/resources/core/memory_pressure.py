@@ -14,6 +14,7 @@ from dray.node.resources.core.capacity import HostReading, SystemReserve
 SUSTAINED_S: Final = 15.0  # a shorter peak is no fault
 RECOVERY_S: Final = 60.0  # with enough memory, until the fault ends
 STALL_MILLIS_MAX: Final = 200  # of the time in which some process waits for memory
+RECOVERING: Final = "it was short of memory within the last minute"
 _CPU_AVERAGE_S: Final = 300.0
 # Smaller changes, as a share of the host, are not reported: each makes the leader recompute a row.
 _OTHER_MEMORY_STEP: Final = 0.01
@@ -97,7 +98,7 @@ class PressureTracker:
             fault = f"it is low on memory: {format_memory(available)} of "
             fault += f"{format_memory(total)} are available"
         else:
-            return self._last.memory_fault if host.at_s < self._fault_until_s else "", 0
+            return RECOVERING if host.at_s < self._fault_until_s else "", 0
         self._fault_until_s = host.at_s + RECOVERY_S
         # What a kill has freed is needed again after the restart.
         left = 0 if killed else min(available, minimum)

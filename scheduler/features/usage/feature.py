@@ -11,6 +11,7 @@ from dray.clock import sleep_in_step
 from dray.errors import DrayError
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
 from dray.scheduler.commands.event_commit import commit_with_events
+from dray.scheduler.features.usage.core.events import describe_memory
 from dray.scheduler.features.usage.core.history import UsageHistory
 from dray.scheduler.features.usage.core.problems import list_memory_symptoms
 from dray.scheduler.state.core.cluster import ClusterState
@@ -29,6 +30,7 @@ PAUSE_TO_STEP_TIME_RATIO: Final = 100  # a large cluster is sampled less often
 async def record_usage(environment: SchedulerEnvironment, fence: Compare) -> None:
     """Sample the usage of all services and store what has changed, until cancelled."""
     history, clock, pause_s = UsageHistory(), environment.clock, SAMPLE_INTERVAL_S
+    reported: set[str] = set()
     while True:
         await sleep_in_step(clock, pause_s)
         snapshot, leader_state = environment.mirror.snapshot, environment.leadership.leader_state()
@@ -44,11 +46,14 @@ async def record_usage(environment: SchedulerEnvironment, fence: Compare) -> Non
             Put(usage_key(key), encode(record)) if record else Delete(usage_key(key))
             for key, record in changes.items()
         ]
+        events = dict(describe_memory(snapshot, leader_state.observed))
+        reported &= events.keys()
+        new = [event for key, event in events.items() if key not in reported]
         try:
-            if operations:
-                await commit_with_events(
-                    environment.store, snapshot, fence, now_unix_s, operations, ()
-                )
+            if (operations or new) and await commit_with_events(
+                environment.store, snapshot, fence, now_unix_s, operations, new
+            ):
+                reported = set(events)
         except DrayError as error:  # the next step finds the same changes
             environment.log.warning("cannot store the usage of services", error=str(error))
 

@@ -70,7 +70,8 @@ class NodeChoice(enum.Enum):
     PREFERENCE = "of the nodes with room, it matched the service's preferences best"
     LEAST_LOADED = "it was the least loaded of the nodes that fit"
     PACKED = "it packed best there, of the nodes that fit"
-    MOVED = "it was moved there to relieve, balance or empty another node"
+    MOVED = "it was moved there to balance the nodes, or to empty one"
+    RELIEF = "it was moved there because its previous node ran out of memory"
     NO_ROOM = "no node had room for its estimated memory, and this was the least loaded"
 
 

@@ -84,7 +84,7 @@ class NodeRecommender:
             if (record := snapshot.services.get(key)) is not None
             and self._revisions_pending_despite_scale_up.get(key) != record.revision
         }
-        is_busy = waits or any(shortage.is_movable for shortage in shortages)
+        is_busy = waits or any(user.is_movable for item in shortages for user in item.users)
         idle = {} if is_busy else {node.name: node for node in idle_nodes(snapshot, observed)}
         after_s = SCALE_UP_AFTER_S if waits else SCALE_DOWN_AFTER_S
         self._pending_or_idle_since_s = {
@@ -131,9 +131,9 @@ def _describe_shortages(snapshot: Snapshot, shortages: Iterable[Shortage]) -> di
     """Return one slot of each node that a new node would relieve, with the reason."""
     reasons = {}
     for shortage in shortages:
-        if shortage.is_movable and not shortage.has_room_elsewhere:
+        if service := shortage.waiting_service:
             tasks = snapshot.assignments[shortage.node_id].tasks
-            slot = next(task.slot for task in tasks if task.slot.service_key == shortage.service)
+            slot = next(task.slot for task in tasks if task.slot.service_key == service)
             name, size = (
                 snapshot.nodes[shortage.node_id].name,
                 format_memory(shortage.missing_bytes),

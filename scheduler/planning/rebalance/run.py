@@ -108,7 +108,9 @@ def _relief_event(context: PlanningContext, move: TaskMove) -> EventDraft:
     name = f"{move.slot.project}/{slot_name(move.slot.service, move.slot.slot)}"
     source, target = map(context.node_name, (move.from_node, move.to_node))
     message = f"{source} is out of memory: moving {name} to {target}"
-    return EventDraft(EventKind.CLUSTER, EventLevel.WARNING, "cluster", message, "memory pressure")
+    return EventDraft(
+        EventKind.NODE, EventLevel.WARNING, f"node {source}", message, "memory pressure"
+    )
 
 
 def _date_ended_reliefs(record: MovesRecord, run: MovesRun, now_unix_s: float) -> MovesRecord:

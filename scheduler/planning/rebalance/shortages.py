@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple
 
-from dray.model import NodeCondition, RebalanceMode, ServiceKey
+from dray.model import NodeCondition, NodeUsage, RebalanceMode, ServiceKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import np
 from dray.scheduler.planning.placement.columns.room import MEMORY
@@ -17,7 +17,16 @@ from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.snapshot import Snapshot
 
 USED_SHARE_MIN: Final = 0.8  # below this, past peaks alone are no shortage
-USEFUL_SHARE_MIN: Final = 0.25  # of the missing memory; moving a smaller task is not worth it
+USEFUL_SHARE_MIN: Final = 0.1  # of the missing memory; a smaller service is no cause
+
+
+class MemoryUser(NamedTuple):
+    """A service on a node, with what one of its tasks has used there at most."""
+
+    used_bytes: int
+    service: ServiceKey
+    is_movable: bool
+    has_room_elsewhere: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,17 +35,20 @@ class Shortage:
 
     Attributes:
         fault: What the node reports; empty: it is not under pressure yet.
-        service: The one whose move would help most; None: no task uses enough.
-        is_movable: Rebalancing may move that service.
-        has_room_elsewhere: Another node has room for one of its tasks.
+        users: The services that need a relevant part of the missing memory, the largest first.
     """
 
     node_id: NodeId
     missing_bytes: int
     fault: str = ""
-    service: ServiceKey | None = None
-    is_movable: bool = False
-    has_room_elsewhere: bool = False
+    users: tuple[MemoryUser, ...] = ()
+
+    @property
+    def waiting_service(self) -> ServiceKey | None:
+        """The service that only a new node could take; None: a new node would not help."""
+        movable = [user for user in self.users if user.is_movable]
+        is_stuck = movable and not any(user.has_room_elsewhere for user in movable)
+        return movable[0].service if is_stuck else None
 
 
 def list_shortages(snapshot: Snapshot, observed: ObservedState) -> Iterator[Shortage]:
@@ -50,18 +62,43 @@ def list_shortages(snapshot: Snapshot, observed: ObservedState) -> Iterator[Shor
     }
     if not nearly_full:
         return
+    # Most nearly full nodes lack nothing, and that needs no view of the others.
+    part = replace(snapshot, nodes={node_id: snapshot.nodes[node_id] for node_id in nearly_full})
+    missing = {
+        node.node_id: size
+        for node in ClusterViewBuilder().current_view(part, observed).nodes
+        if (size := max(-node.spare_memory_bytes, nearly_full[node.node_id].memory_missing_bytes))
+        > 0
+    }
+    if not missing:
+        return
     view = ClusterViewBuilder().current_view(snapshot, observed)
     unmovable = unmovable_services(snapshot, observed, lambda mode: mode is not RebalanceMode.OFF)
     room = np.where(view.accepts_new & ~view.is_under_pressure, view.room[:, MEMORY], 0).max()
-    for node_id, usage in nearly_full.items():
-        node = view.nodes[view.row_by_node_id[node_id]]
-        missing_bytes = max(-node.spare_memory_bytes, usage.memory_missing_bytes)
-        if missing_bytes <= 0:
-            continue
-        options = [
-            (is_movable(tasks, unmovable), bool(size <= room), size, tasks.service)
-            for tasks in node.running_tasks
-            if tasks.count * (size := tasks.need.memory_bytes) >= USEFUL_SHARE_MIN * missing_bytes
-        ]
-        can_move, has_room, _, service = max(options) if options else (False, False, 0, None)
-        yield Shortage(node_id, missing_bytes, usage.memory_fault, service, can_move, has_room)
+    for node_id, missing_bytes in missing.items():
+        node, usage = view.nodes[view.row_by_node_id[node_id]], nearly_full[node_id]
+        sizes, users = _measure_services(snapshot, observed, node_id, usage), {}
+        for tasks in node.running_tasks:
+            size = sizes.get(tasks.service, 0) if usage.memory_fault else tasks.need.peak_bytes
+            if tasks.count * size >= USEFUL_SHARE_MIN * missing_bytes:
+                has_room = bool(max(size, tasks.need.memory_bytes) <= room)
+                users[tasks.service] = MemoryUser(
+                    size, tasks.service, is_movable(tasks, unmovable), has_room
+                )
+        yield Shortage(
+            node_id, missing_bytes, usage.memory_fault, tuple(sorted(users.values(), reverse=True))
+        )
+
+
+def _measure_services(
+    snapshot: Snapshot, observed: ObservedState, node_id: NodeId, usage: NodeUsage
+) -> dict[ServiceKey, int]:
+    """Return what the largest task of each service on a node uses, or used when it was killed."""
+    killed = {kill.task_id: kill.used_bytes for kill in usage.memory_kills}
+    assignment, sizes = snapshot.assignments.get(node_id), dict[ServiceKey, int]()
+    for task in assignment.tasks if assignment else ():
+        key, now = task.slot.service_key, observed.usage.get(task.task_id)
+        sizes[key] = max(
+            sizes.get(key, 0), now.needed_bytes if now else 0, killed.get(task.task_id, 0)
+        )
+    return sizes

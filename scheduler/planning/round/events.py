@@ -28,6 +28,7 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
+from dray.scheduler.planning.reconcile.inputs.planning_context import RELIEF_REASON, describe_reason
 from dray.scheduler.planning.round.anonymous_volumes import anonymous_volume_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
 from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, RemoveTaskEdit
@@ -139,12 +140,13 @@ def task_action_events(
                 continue
             case _:
                 assert_never(action)
-        reason = action.reason.value
+        reason = describe_reason(snapshot.moves, action.slot, action.reason)
         task_id = action.old_task_id if isinstance(action, MoveTask) and not added else None
         fields: StringMap = (("task_id", task_id or action.task_id),)
         if added is not None and step.node_choice is not None:
             is_moved = action.reason is ActionReason.REBALANCED
             choice = NodeChoice.MOVED if is_moved else step.node_choice
+            choice = NodeChoice.RELIEF if reason == RELIEF_REASON else choice
             fields = ((NODE_CHOICE_FIELD, choice.name.lower()), *fields)
         yield EventDraft(
             EventKind.TASK, EventLevel.INFO, subject, f"{message}: {reason}", reason, fields

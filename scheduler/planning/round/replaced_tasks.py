@@ -16,6 +16,7 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.reconcile.inputs.planning_context import describe_reason
 from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, RemoveTaskEdit
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import SlotState, Task
@@ -49,7 +50,8 @@ class ReplacedTasks:
         """Record the tasks that these committed steps removed from their nodes."""
         history = {key: tasks for key, tasks in self.by_service.items() if key in snapshot.services}
         for step in steps[-RECORDED_STEPS_MAX:]:
-            key, reason = step.action.slot.service_key, step.action.reason.value
+            key = step.action.slot.service_key
+            reason = describe_reason(snapshot.moves, step.action.slot, step.action.reason)
             record = snapshot.services.get(key)
             if record is None or record.spec.mode.kind in JOB_KINDS:
                 continue

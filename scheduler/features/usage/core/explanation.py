@@ -48,6 +48,8 @@ def advise_on_resources(spec: ServiceSpec, usage: UsageRecord | None) -> Iterato
     peak = max(day.memory_bytes for day in usage.days)
     period = f"in {len(usage.days)} days" if len(usage.days) > 1 else "so far"
     used, limit = f"it has used up to {format_memory(peak)} {period}", limits.memory_bytes or 0
+    if usage.days[0].was_killed:
+        yield "the kernel has recently killed one of its processes for memory: see `dray events`"
     if 0 < _NEAR_LIMIT_SHARE * limit <= peak:
         yield f"its memory limit of {format_memory(limit)} is too low: {used}"
     if 0 < MARGIN * reserved.memory_bytes < peak:

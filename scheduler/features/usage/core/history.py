@@ -132,11 +132,13 @@ def _add_peak(record: UsageRecord, peak: DailyPeak, measured_s: float) -> UsageR
 def _is_worth_storing(spec: ServiceSpec, stored: UsageRecord | None, record: UsageRecord) -> bool:
     if stored == record:
         return False
+    if record.days[0].was_killed and not (stored and stored.days and stored.days[0].was_killed):
+        return True
     before, after = estimate_need(spec, stored), estimate_need(spec, record)
     if _differs(before.memory_bytes, after.memory_bytes, _MEMORY_CHANGE_MIN):
         return True
     if record.measured_s < WARM_UP_S and len(record.days) == 1:
-        return stored is None and record.days[0].was_killed
+        return False
     return (
         stored is None
         or stored.measured_s < WARM_UP_S <= record.measured_s

@@ -45,6 +45,8 @@ SINGLETON_FAILOVER_WAIT_S = (
 )  # the minimum wait for a singleton; 2 s allow for clock drift
 ENGINE_UNRESPONSIVE_GRACE_S = 10.0  # a restart of the Docker Engine takes less
 
+RELIEF_REASON: Final = "its node ran out of memory"
+
 _REASON_BY_CONDITION: Final = {
     NodeCondition.ISOLATED: "no other node can reach it",
     NodeCondition.UNREACHABLE: "the leader cannot reach it",
@@ -303,6 +305,15 @@ class TaskDeparture:
 def moving_slots(moves: MovesRecord | None) -> list[SlotKey]:
     """Return the slots whose tasks are being moved."""
     return [move.slot for move in moves.run.moves] if moves and moves.run else []
+
+
+def describe_reason(moves: MovesRecord | None, slot: SlotKey, reason: ActionReason) -> str:
+    """Return the reason of an action for users; a move for memory is planned as a rebalancing."""
+    if reason is ActionReason.REBALANCED and moves and moves.run:
+        task_ids = {move.task_id for move in moves.run.moves if move.slot == slot}
+        if any(move.task_id in task_ids for move in moves.reliefs):
+            return RELIEF_REASON
+    return reason.value
 
 
 def leaving_tasks(

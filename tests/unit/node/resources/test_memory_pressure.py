@@ -10,7 +10,7 @@ from dray.node.resources.core.capacity import (
     SystemReserve,
     compute_node_usage,
 )
-from dray.node.resources.core.memory_pressure import PressureTracker
+from dray.node.resources.core.memory_pressure import RECOVERING, PressureTracker
 from dray.node.resources.memory_kills import KernelKill, MemoryKills, parse_kills
 from dray.node.resources.proc_files import CgroupFiles, read_task_counters
 
@@ -43,7 +43,7 @@ def test_only_sustained_low_memory_is_a_fault_and_it_ends_after_a_minute():
     assert "280 MiB of 10.0 GiB" in low.memory_fault
     assert low.memory_missing_bytes == 1000 * MIB
     recovering = host.run(55, 5 * GIB)
-    assert (recovering.memory_fault, recovering.memory_missing_bytes) == (low.memory_fault, 0)
+    assert (recovering.memory_fault, recovering.memory_missing_bytes) == (RECOVERING, 0)
     assert not host.run(5, 5 * GIB).memory_fault
 
 

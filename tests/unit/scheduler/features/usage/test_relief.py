@@ -1,11 +1,14 @@
 """A node under memory pressure is relieved with few moves, or its shortage is reported."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from dray.cluster.memory import GIB, MIB
 from dray.model import RebalanceMode, ResourceReservations, ServiceExtensions
+from dray.scheduler.features.usage.core.events import describe_memory
+from dray.scheduler.features.usage.core.problems import list_memory_symptoms
 from dray.scheduler.planning.rebalance.node_autoscaling import NodeRecommender
 from dray.scheduler.planning.rebalance.shortages import list_shortages
 from dray.scheduler.store.core.records import RebalancingRecord
@@ -35,6 +38,20 @@ def test_the_smallest_sufficient_task_leaves_and_nothing_else_moves():
     assert not list(list_shortages(cluster.snapshot, cluster.observed))
     verbs = [e.message.split()[1] for e in cluster.events if e.subject == "shop/medium.1"]
     assert verbs == ["starts", "moves", "stops"]
+    assert [e.reason for e in cluster.events].count("its node ran out of memory") == 2
+
+
+def test_a_shortage_names_the_killed_service_first():
+    """The smaller one could move, but it is not the cause."""
+    cluster = _crowd({"leak": 9.7, "worker": 0.19})
+    cluster.killed = {"leak"}
+    cluster.run(20)
+    state = SimpleNamespace(snapshot=cluster.snapshot, leader_state=cluster)
+    (symptom,) = list_memory_symptoms(state)
+    assert "Largest: shop/leak (9.7 GiB), shop/worker" in symptom.problem.message
+    assert symptom.problem.next_step.startswith("limit the memory of shop/leak")
+    events = dict(describe_memory(cluster.snapshot, cluster.observed)).values()
+    assert [event.subject for event in events] == ["node n1", "shop/leak.1"]
 
 
 def test_a_killed_task_leaves_instead_of_a_healthy_one():

@@ -1,0 +1,21 @@
+"""The kernel kills new and stateless containers before a database."""
+
+import pytest
+
+from dray.model import Mount, MountKind, ResourceLimits
+from dray.node.agent.core.oom_scores import choose_oom_score
+from tests.node_agent import an_entry
+
+
+@pytest.mark.parametrize(
+    ("options", "scores"),
+    [
+        ({}, [950, 650]),
+        ({"mounts": (Mount(MountKind.BIND, source="/srv/a", target="/uploads"),)}, [600, 300]),
+        ({"mounts": (Mount(MountKind.VOLUME, source="a", target="/var/lib/mysql"),)}, [0, 0]),
+        ({"limits": ResourceLimits(oom_score_adj=-100)}, [0, 0]),
+    ],
+)
+def test_the_score_falls_with_data_and_with_age(options, scores):
+    """A service with a score of its own gets no other."""
+    assert [choose_oom_score(an_entry(**options), is_new=new) for new in (True, False)] == scores
