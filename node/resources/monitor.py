@@ -217,6 +217,8 @@ class HostMonitor:
 
     async def _measure_pressure(self, containers: Mapping[TaskId, str]) -> None:
         kills = await self._memory_kills.list_recent(containers)
+        present = self._get_task_slots()  # a task that has left takes its need with it
+        kills = [kill for kill in kills if kill.task_id in present]
         if (host := self._host_reading) is not None:
             reserve, tasks = compute_system_reserve(host, *self._reserve), self._task_usages
             self._usage = self._pressure.update(self._host_usage, host, reserve, tasks, kills)
@@ -240,7 +242,9 @@ class HostMonitor:
             return None
         if container is None or not container.pid:
             return None
-        return await asyncio.to_thread(find_cgroup, container.pid)
+        group = await asyncio.to_thread(find_cgroup, container.pid)
+        # With cgroup v1 an exiting process is in the root, which counts the whole host.
+        return None if group is None or group.path == "/" else group
 
     # ---- engine, GPUs and event loop -------------------------------------------------------------
 

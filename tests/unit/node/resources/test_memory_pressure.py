@@ -1,9 +1,13 @@
 """A node's memory pressure, its kills for memory, and what it uses outside its tasks."""
 
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
 import pytest
 
 from dray.cluster.memory import GIB, MIB
 from dray.model import MemoryKill, TaskUsage
+from dray.node.resources import proc_files
 from dray.node.resources.core.capacity import (
     DiskReading,
     HostReading,
@@ -12,6 +16,7 @@ from dray.node.resources.core.capacity import (
 )
 from dray.node.resources.core.memory_pressure import RECOVERING, PressureTracker
 from dray.node.resources.memory_kills import KernelKill, MemoryKills, parse_kills
+from dray.node.resources.monitor import HostMonitor
 from dray.node.resources.proc_files import CgroupFiles, read_task_counters
 
 CONTAINER = "c0" * 32
@@ -88,6 +93,15 @@ def test_the_page_cache_is_reported_apart(tmp_path, is_v2, stat):
     paths = (tmp_path / name for name in ("cpu", "memory", "stat", "pids", "io"))
     reading = read_task_counters(CgroupFiles(0, *paths, is_v2), 0)
     assert (reading.memory_bytes, reading.cache_bytes) == (700, 400)
+
+
+@pytest.mark.parametrize("path", ["/", "/docker/a"])
+async def test_an_exiting_process_is_not_measured_as_the_whole_host(monkeypatch, tmp_path, path):
+    """Its service would be estimated at the node's size for a week."""
+    monkeypatch.setattr(proc_files, "_read_text", lambda _: f"4:memory:{path}\n3:cpuacct:{path}\n")
+    runtime = SimpleNamespace(inspect=AsyncMock(return_value=SimpleNamespace(pid=7)))
+    monitor = HostMonitor(runtime, dict, None, _Host(), tmp_path)
+    assert (await monitor._find_container_cgroup("a") is None) is (path == "/")
 
 
 @pytest.mark.parametrize("cgroup", [f"/docker/{CONTAINER}", f"/a.slice/docker-{CONTAINER}.scope"])
