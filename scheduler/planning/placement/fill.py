@@ -14,7 +14,7 @@ are placed with no more than that on any node; only what is left then, and group
 that outweigh it, have entries beyond the share.
 
 Nodes with room (`columns/room.py`) are tried first. What is left goes to the least loaded of the
-others, and last to nodes under memory pressure.
+others.
 """
 
 from __future__ import annotations
@@ -204,7 +204,16 @@ def _list_passes(
     Replicas share a node rather than run out of memory, but not for a guess or for CPU.
     """
     before_sharing = RoomRule.NO_PRESSURE if is_guess else RoomRule.MEMORY
-    passes = [(phase, rule) for phase in phases for rule in RoomRule if rule <= weakest]
+    passes = [
+        (phase, rule)
+        for phase in phases
+        for rule in RoomRule
+        if rule <= weakest
+        # Without a limit, this rule would overfill one node rather than use one under pressure.
+        if rule is not RoomRule.NO_PRESSURE
+        or rule is weakest
+        or (is_guess and phase.per_node_max < UNLIMITED)
+    ]
     return tuple(sorted(passes, key=lambda item: max(item[1], before_sharing)))
 
 
@@ -221,7 +230,7 @@ def _count_vacated_places(state: PlacementState, group: TaskGroup) -> Counter[in
 def _name_choice(group: TaskGroup, request: TaskRequest, rule: RoomRule) -> NodeChoice:
     if group.pinned_to is not None or request.spec.task.lenders:
         return NodeChoice.ONLY_NODE
-    if rule > RoomRule.MEMORY:
+    if rule in (RoomRule.NO_PRESSURE, RoomRule.ANY):
         return NodeChoice.NO_ROOM
     if request.affinities or request.spec.placement.spread_over:
         return NodeChoice.PREFERENCE
@@ -411,6 +420,9 @@ class _NodeChooser:
         if request is not self._request:
             ranks, rows = ranks.copy(), np.flatnonzero(ranks < INFEASIBLE_RANK)
             ranks[rows] = state.capacity_table.spread_score(request, rows) << 1
+            if request.need.is_guess:  # pressure is a fact, while other nodes may only seem full
+                ranks[rows] *= 1 + 3 * state.view.is_under_pressure[rows]
+                ranks[rows] = np.minimum(ranks[rows], _SCORE_BITS_MASK)
         if self._vacated and request.scoring in _LOAD_SCORINGS:
             ranks, stopped_on = ranks.copy(), set(self._group.stopped_on)
             for row, count in self._vacated.items():

@@ -378,7 +378,7 @@ class FreeCapacityTable:
         counts = np.full(len(rows), float(ROOM_TASKS_MAX))
         for column in _list_room_columns(request, rule):
             np.minimum(counts, self.room.T[column][rows] / request.need_row[column], out=counts)
-        if rule is not RoomRule.ANY:
+        if rule <= RoomRule.NO_PRESSURE:
             counts[self._view.is_under_pressure[rows]] = 0
         whole: NDArray[np.int64] = np.maximum(counts, 0).astype(np.int64)
         return whole
@@ -425,7 +425,7 @@ class FreeCapacityTable:
 def _list_room_columns(request: TaskRequest, rule: RoomRule) -> tuple[int, ...]:
     if rule is RoomRule.CPU_AND_MEMORY and not request.spec.task.reservations.cpu_millis:
         return CPU, MEMORY
-    return (MEMORY,) if rule <= RoomRule.MEMORY else ()
+    return () if rule in (RoomRule.NO_PRESSURE, RoomRule.ANY) else (MEMORY,)
 
 
 def has_enough_gpus(devices: NDArray[np.int64], count: int, millis: int) -> NDArray[np.bool_]:

@@ -58,15 +58,20 @@ def list_recent_reliefs(record: MovesRecord, now_unix_s: float) -> list[TaskMove
     return recent[-RELIEFS_MAX:]
 
 
+def _find_resting_nodes(record: MovesRecord, now_unix_s: float) -> set[NodeId]:
+    """Return the nodes whose reports may not show the effect of an earlier move yet."""
+    recent = (m for m in record.reliefs if abs(now_unix_s - m.since_unix_s) < NODE_REST_S)
+    return {move.from_node for move in (*recent, *(record.run.moves if record.run else ()))}
+
+
 def find_nodes_to_relieve(context: PlanningContext, record: MovesRecord) -> dict[NodeId, NodeUsage]:
-    """Return the nodes that are out of memory, and whose reports show all earlier moves."""
-    busy = {move.from_node for move in (record.run.moves if record.run else ())}
-    now_unix_s = context.now_unix_s
-    busy |= {m.from_node for m in record.reliefs if abs(now_unix_s - m.since_unix_s) < NODE_REST_S}
+    """Return the nodes that are out of memory; resting ones only if tasks were killed."""
+    resting = _find_resting_nodes(record, context.now_unix_s)
     return {
         node_id: node.usage
         for node_id, node in context.observed.nodes.items()
-        if node.usage and node.usage.memory_missing_bytes > 0 and node_id not in busy
+        if node.usage and node.usage.memory_missing_bytes > 0
+        if node_id not in resting or _has_run_out(node.usage)
         if node.condition is NodeCondition.READY and context.is_registered(node_id)
     }
 
@@ -99,6 +104,8 @@ class _Planner:
             lambda mode: (mode or general) is not RebalanceMode.OFF,
         )
         self._resting = {move.slot for move in list_recent_reliefs(record, context.now_unix_s)}
+        self._resting |= {move.slot for move in (record.run.moves if record.run else ())}
+        self._resting_nodes = _find_resting_nodes(record, context.now_unix_s)
         memory = [self._measure_memory(node) for node in view.nodes]
         self._available_bytes, self._minimum_bytes, self._target_bytes = np.array(
             [(free, free_memory_min(total), free_memory_target(total)) for free, total in memory],
@@ -190,8 +197,8 @@ class _Planner:
                 )
             elif used_bytes > share.reservations.memory_bytes:
                 candidates.append(_Candidate(task, share, used_bytes, False))
-        if stopping_bytes >= usage.memory_missing_bytes:
-            return []
+        if stopping_bytes >= usage.memory_missing_bytes or node_id in self._resting_nodes:
+            return [item for item in candidates if item.is_killed]
         size_min = USEFUL_LEVEL_MIN * free_memory_min(usage.memory_total_bytes)
         small = [item.used_bytes for item in candidates if item.used_bytes < size_min]
         if (
@@ -205,8 +212,10 @@ class _Planner:
     ) -> NodeId | None:
         """Place a successor; it needs available memory, and prefers room by the estimates."""
         need, size = candidate.share.need, candidate.used_bytes
-        if level is None or candidate.is_killed:
+        if level is None:
             size = max(int(MARGIN * size), 0 if need.is_guess else need.memory_bytes)
+        elif candidate.is_killed:
+            size = int(MARGIN * max(size, need.peak_bytes))
         kept_bytes = self._target_bytes if level is None else level * self._minimum_bytes
         allowed = self._available_bytes - size >= kept_bytes
         allowed[self._view.row_by_node_id[source]] = False

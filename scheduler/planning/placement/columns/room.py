@@ -22,12 +22,13 @@ _TASK_COUNT_HALF: Final = 10  # tasks that make half of that weight
 
 
 class RoomRule(enum.IntEnum):
-    """Which nodes a task accepts; each rule also accepts those of the rules before it."""
+    """Which nodes a task accepts, from the strictest rule to the weakest."""
 
     CPU_AND_MEMORY = 0
     MEMORY = 1
     NO_PRESSURE = 2
-    ANY = 3
+    MEMORY_DESPITE_PRESSURE = 3  # the fault outlasts its cause
+    ANY = 4
 
 
 def sum_needs(shares: Iterable[RunningTasks]) -> tuple[int, int]:

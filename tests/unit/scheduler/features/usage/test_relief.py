@@ -64,6 +64,25 @@ def test_a_killed_task_leaves_instead_of_a_healthy_one():
     assert _list_moved(cluster) == ["victim"]
 
 
+def test_a_second_killed_task_does_not_wait_for_the_first_move_to_show():
+    """A healthy one does."""
+    cluster = _crowd({"a": 2, "b": 2, "healthy": 2})
+    for name in "ab":
+        cluster.killed = {name}
+        cluster.run(40)
+    assert _list_moved(cluster) == ["a", "b"]
+
+
+def test_a_failover_uses_a_recovering_node_rather_than_overfill_another():
+    """Its fault lasts a minute longer than the cause."""
+    cluster = _crowd(dict.fromkeys("abcd", 1.5))
+    cluster.other[2], cluster.other[3] = int(9.5 * GIB), 7 * GIB
+    cluster.run(80)
+    cluster.other[2], cluster.down = 0, {1}
+    cluster.settle()
+    assert [len(cluster.list_tasks(n)) for n in (2, 3)] == [3, 1]
+
+
 def test_a_busy_node_without_pressure_keeps_its_tasks():
     """Two empty nodes are no reason to restart anything."""
     cluster = _crowd({"a": 4, "b": 4.5})
