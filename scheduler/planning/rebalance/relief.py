@@ -212,13 +212,16 @@ class _Planner:
     ) -> NodeId | None:
         """Place a successor; it needs available memory, and prefers room by the estimates."""
         need, size = candidate.share.need, candidate.used_bytes
+        kept_bytes = self._target_bytes if level is None else level * self._minimum_bytes
+        spare_bytes = np.where(self._view.accepts_new, self._available_bytes - kept_bytes, -1)
+        spare_bytes[self._view.row_by_node_id[source]] = -1
         if level is None:
             size = max(int(MARGIN * size), 0 if need.is_guess else need.memory_bytes)
         elif candidate.is_killed:
-            size = int(MARGIN * max(size, need.peak_bytes))
-        kept_bytes = self._target_bytes if level is None else level * self._minimum_bytes
-        allowed = self._available_bytes - size >= kept_bytes
-        allowed[self._view.row_by_node_id[source]] = False
+            # An old peak that fits nowhere must not keep it from a node with twice what it got.
+            wanted = MARGIN * max(size, need.peak_bytes)
+            size = int(min(wanted, max(2 * size, spare_bytes.max())))
+        allowed = spare_bytes >= size
         if not allowed.any() or not (
             candidate.is_killed or can_spare_task(self._context, moves, candidate.task.slot)
         ):

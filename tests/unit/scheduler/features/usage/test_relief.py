@@ -83,6 +83,15 @@ def test_a_failover_uses_a_recovering_node_rather_than_overfill_another():
     assert [len(cluster.list_tasks(n)) for n in (2, 3)] == [3, 1]
 
 
+def test_an_old_peak_does_not_keep_a_killed_task_from_an_empty_node():
+    """Its estimate exceeds every node."""
+    cluster = _crowd({"victim": 8.9})
+    cluster.run(80)
+    cluster.used["victim"], cluster.other[1], cluster.killed = GIB, 9 * GIB, {"victim"}
+    cluster.run(20)
+    assert _list_moved(cluster) == ["victim"]
+
+
 def test_a_busy_node_without_pressure_keeps_its_tasks():
     """Two empty nodes are no reason to restart anything."""
     cluster = _crowd({"a": 4, "b": 4.5})
