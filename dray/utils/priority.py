@@ -20,7 +20,7 @@ DAEMON_NICENESS: Final = -5  # gossip and DNS stay ahead of it
 DAEMON_SESSION_NICENESS: Final = -10  # about the units' CPUWeight=1000
 DAEMON_OOM_SCORE: Final = -900  # as in the units
 BULK_NICENESS: Final = 10
-HELPER_OOM_SCORE: Final = 1000  # killed before a container: its work can be retried
+HELPER_OOM_SCORE: Final = 1000  # killed before a settled container: its work can be retried
 SCOPE_PROBE_TIMEOUT_S: Final = 5.0
 SETPRIV_PROBE_TIMEOUT_S: Final = 30.0
 _PROC_SELF: Final = Path("/proc/self")

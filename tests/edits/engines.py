@@ -207,7 +207,7 @@ def _of_container(host: Host, file: File, service: File, inspected: Json) -> Ite
         wanted = wanted(host) if callable(wanted) else wanted
         if key == "oom_score_adj" and key not in service:  # that of a new container
             has_data = any(text.count(":") == 1 for text in service.get("volumes") or ())
-            wanted = 600 if has_data else 950
+            wanted = 700 if has_data else 1000
         if (found := read(inspected)) != wanted and (found or wanted):
             yield f"{key} is {found!r}"
     config = inspected["Config"]

@@ -59,7 +59,7 @@ def test_a_full_node_spares_its_database_and_the_victim_moves(lab_factory, tmp_p
             return cluster.dray("exec", "shop/limited", "cat", "/proc/1/oom_score_adj").strip()
 
         cluster.wait(
-            lambda: read_score() == "650",
+            lambda: read_score() == "550",
             "the score of a new container ends",
             deadline_s=120,
             poll_s=2,

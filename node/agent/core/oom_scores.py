@@ -13,9 +13,10 @@ from dray.compose.checks.databases import has_database_files
 from dray.model import TaskSpecEntry, has_data
 
 NEW_FOR_S: Final = 60.0
-_DATA_SCORE: Final = 300
-_STATELESS_SCORE: Final = 650
-_NEW_SCORE: Final = 300  # added at first: a failover that does not fit spares what already runs
+OOM_SCORE_MAX: Final = 1000
+_DATA_SCORE: Final = 250
+_STATELESS_SCORE: Final = 550
+_NEW_SCORE: Final = 450  # added at first: a failover that does not fit spares what already runs
 
 
 def choose_oom_score(entry: TaskSpecEntry, *, is_new: bool) -> int:

@@ -10,8 +10,8 @@ from tests.node_agent import an_entry
 @pytest.mark.parametrize(
     ("options", "scores"),
     [
-        ({}, [950, 650]),
-        ({"mounts": (Mount(MountKind.BIND, source="/srv/a", target="/uploads"),)}, [600, 300]),
+        ({}, [1000, 550]),
+        ({"mounts": (Mount(MountKind.BIND, source="/srv/a", target="/uploads"),)}, [700, 250]),
         ({"mounts": (Mount(MountKind.VOLUME, source="a", target="/var/lib/mysql"),)}, [0, 0]),
         ({"limits": ResourceLimits(oom_score_adj=-100)}, [0, 0]),
     ],

@@ -81,6 +81,7 @@ def test_it_has_no_network_devices_or_privileges(mode: NetworkMode) -> None:
         "Sysctls": {"net.core.somaxconn": "9"},
         "LogConfig": {"Type": "json-file", "Config": {"max-size": "10m"}},
         "RestartPolicy": {"Name": "no"},
+        "OomScoreAdj": 1000,
     }
 
 

@@ -25,6 +25,7 @@ from dray.model import (
 )
 from dray.names import ClusterId, TaskId, dns_label
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
+from dray.node.agent.core.oom_scores import OOM_SCORE_MAX
 from dray.node.runtime.interface import ContainerIdentity, ContainerNetwork, ContainerRequest
 
 CHECK_INTERVAL_S: Final = 1.0
@@ -254,6 +255,7 @@ def build_trial_request(
         spec=replace(request.spec, labels=_LABELS, extra_hosts=extra_hosts),
         devices=(),
         files=files,
+        default_oom_score=OOM_SCORE_MAX,  # also for a database: this is only a copy
         hostname=hostname,
     )
 
