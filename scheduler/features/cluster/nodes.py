@@ -22,6 +22,7 @@ from dray.scheduler.features.cluster.core.cluster_settings import (
     update_cluster,
 )
 from dray.scheduler.features.cluster.core.node_data import find_data_loss, list_drain_warnings
+from dray.scheduler.planning.rebalance.shortages import predict_drain_shortages
 from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_node
@@ -71,7 +72,7 @@ class NodeHandlers(Handlers):
             ListNodesResponse(nodes=views, next_page_token=page.next_token), page.state
         )
 
-    @Rpc("UpdateNode", Right.OPERATE, rules=Rule.TASK_WRITE | Rule.OWN_NODE)
+    @Rpc("UpdateNode", Right.OPERATE, Routing.PREFER_LEADER, rules=Rule.TASK_WRITE | Rule.OWN_NODE)
     async def update_node(self, request: cluster_pb2.UpdateNodeRequest) -> HandlerResult:
         """Change a node's labels, taints or availability."""
         change = _parse_node_change(request)
@@ -90,8 +91,12 @@ class NodeHandlers(Handlers):
         state = result.state
         node = state.node_view(find_node(state.snapshot, request.node))
         if change.availability is Availability.DRAIN and before.leader_state:
-            observed, node_id = before.leader_state.observed.nodes, node.record.node_id
-            result = result.with_warnings(list_drain_warnings(before.snapshot, observed, node_id))
+            observed, node_id = before.leader_state.observed, node.record.node_id
+            shortages = await self._states.run_in_thread_if_large(
+                before, lambda state: predict_drain_shortages(state.snapshot, observed, node_id)
+            )
+            warnings = list_drain_warnings(before.snapshot, observed.nodes, node_id)
+            result = result.with_warnings([*warnings, *shortages])
         return dataclasses.replace(result, reply=dataclasses.replace(result.reply, node=node))
 
     @Rpc(

@@ -1,16 +1,19 @@
-"""Finds the nodes that lack memory, for problems and for cluster autoscaling."""
+"""Finds the nodes that lack memory, or would after a drain."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
+from dray.cluster.memory import format_memory
 from dray.model import NodeCondition, NodeUsage, RebalanceMode, ServiceKey
 from dray.names import NodeId
+from dray.scheduler.planning.placement import PlacementView, place, update_placement_view
 from dray.scheduler.planning.placement.columns.arrays import np
-from dray.scheduler.planning.placement.columns.room import MEMORY
-from dray.scheduler.planning.placement.moves.balancing import is_movable
+from dray.scheduler.planning.placement.columns.room import MEMORY, RoomRule
+from dray.scheduler.planning.placement.moves.balancing import build_replacement_group, is_movable
 from dray.scheduler.planning.rebalance.moves import unmovable_services
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
@@ -88,6 +91,35 @@ def list_shortages(snapshot: Snapshot, observed: ObservedState) -> Iterator[Shor
         yield Shortage(
             node_id, missing_bytes, usage.memory_fault, tuple(sorted(users.values(), reverse=True))
         )
+
+
+def predict_drain_shortages(
+    snapshot: Snapshot, observed: ObservedState, node_id: NodeId
+) -> list[str]:
+    """Return a warning for each node that a drain would give more than its memory holds."""
+    if not snapshot.usage or node_id not in snapshot.nodes:
+        return []
+    view = ClusterViewBuilder().current_view(snapshot, observed)
+    drained = view.nodes[view.row_by_node_id[node_id]]
+    leaving = [tasks for tasks in drained.running_tasks if is_movable(tasks, frozenset())]
+    peaks = {tasks.service: tasks.need.peak_bytes for tasks in leaving}
+    view = update_placement_view(view, [replace(drained, is_schedulable=False, running_tasks=())])
+    groups = [build_replacement_group(tasks, tasks.count, RoomRule.ANY) for tasks in leaving]
+    added: Counter[NodeId] = Counter()
+    for placed in place(view, groups).placed:
+        added[placed.node_id] += peaks[placed.slot.service_key]
+    return [
+        f"{snapshot.nodes[target].name} lacks {format_memory(size)} of memory for the tasks of "
+        f"{drained.name}, so containers may be killed there; add a node, or undo the drain with "
+        f"`dray node activate {drained.name}`"
+        for target, size in find_missing_memory(view, added).items()
+    ]
+
+
+def find_missing_memory(view: PlacementView, added: Mapping[NodeId, int]) -> dict[NodeId, int]:
+    """Return the part of some added bytes that nodes would lack at their tasks' measured peaks."""
+    spare = {key: max(0, view.nodes[view.row_by_node_id[key]].spare_memory_bytes) for key in added}
+    return {key: size - spare[key] for key, size in added.items() if size > spare[key]}
 
 
 def _measure_services(

@@ -99,7 +99,7 @@ def test_the_policy_spread_takes_the_emptiest_node() -> None:
     assert placed_by(nodes, a_group(a_service(dray=spread)))[0] == ["n2"]
     assert placed_by(nodes, by_project)[0] == ["n2"]
     assert placed_by(nodes, against)[0] == ["n1"]
-    assert placed_by(nodes, a_group())[0] == ["n1"]
+    assert placed_by(nodes, a_group())[0] == ["n2"], "the default without a reservation"
 
 
 def test_equal_nodes_are_taken_by_id_whatever_their_order() -> None:
@@ -149,7 +149,7 @@ def test_a_lost_node_costs_one_replica_or_a_tenth_of_them(
     replicas: int, machines: int, most: int, used: int
 ) -> None:
     """While there are nodes for it; then they share evenly. No more nodes are used than needed."""
-    spec = a_service(reservations=reserving(cpus=0.1))
+    spec = a_service(reservations=reserving(cpus=0.1, memory_gib=0.01))
     nodes = [a_placement_node(number, cpus=64) for number in range(1, machines + 1)]
     names, _ = placed_by(nodes, a_group(spec, slots=replicas))
     assert (max(names.count(name) for name in names), len(set(names))) == (most, used)

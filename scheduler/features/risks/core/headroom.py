@@ -6,7 +6,7 @@ as many such places as there are lost tasks, placement refuses none.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Set
+from collections.abc import Collection, Set
 
 from dray.model import ServiceKey
 from dray.names import NodeId
@@ -21,7 +21,7 @@ class Headroom:
     """The free capacity before any loss."""
 
     def __init__(self, view: PlacementView) -> None:
-        self._view, self._state = view, PlacementState(view, ())
+        self.view, self._state = view, PlacementState(view, ())
         self._eligible: dict[ServiceKey, NDArray[np.bool_]] = {}
 
     def _find_eligible_nodes(self, group: TaskGroup) -> NDArray[np.bool_]:
@@ -32,21 +32,9 @@ class Headroom:
             self._eligible[group.service] = mask & of_others.allowed_nodes if of_others else mask
         return self._eligible[group.service]
 
-    def find_missing_memory(self, added_bytes: Mapping[NodeId, int]) -> dict[NodeId, int]:
-        """Return what nodes would lack at their tasks' measured peaks, with these amounts more."""
-        view, missing = self._view, {}
-        for node_id, size in added_bytes.items():
-            if (
-                lack := min(
-                    size, size - view.nodes[view.row_by_node_id[node_id]].spare_memory_bytes
-                )
-            ) > 0:
-                missing[node_id] = lack
-        return missing
-
     def fits_all(self, groups: Collection[TaskGroup], count: int, lost: Set[NodeId]) -> bool:
         """Return whether so many tasks of these services certainly fit; False: plan them."""
-        view, requests = self._view, [self._state.request_for(group) for group in groups]
+        view, requests = self.view, [self._state.request_for(group) for group in groups]
         if any(item.gpu or item.required_host_ports or item.affinities for item in requests):
             return False
         largest = np.max([request.amounts for request in requests], axis=0)

@@ -32,6 +32,7 @@ from dray.scheduler.nodes.core.image_sources import can_copy_by_name
 from dray.scheduler.planning.placement import PlacementRules, TaskGroup
 from dray.scheduler.planning.placement.conditions import RESOURCE_SHORTAGE_REASONS
 from dray.scheduler.planning.placement.needs import find_need
+from dray.scheduler.planning.rebalance.shortages import find_missing_memory
 from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.data.volumes import (
     VOLUME_LOSS_GRACE_S,
@@ -260,7 +261,7 @@ def _find_missing_memory(base: Baseline, loss: Loss) -> dict[NodeId, int]:
             for item in base.context.assigned_tasks.get(key, {}).get(slot.slot, ())
         ):
             added[node_id] += find_need(base.snapshot, key, base.get_target(key).spec).peak_bytes
-    return base.headroom.find_missing_memory(added) if added else {}
+    return find_missing_memory(base.headroom.view, added) if added else {}
 
 
 def _list_exposed_slots(base: Baseline, loss: Loss) -> Iterator[SlotKey]:

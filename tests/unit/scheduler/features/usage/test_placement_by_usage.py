@@ -19,8 +19,9 @@ from dray.scheduler.features.risks.core.losses import Baseline
 from dray.scheduler.features.risks.core.prediction import list_failure_domains, predict_risks
 from dray.scheduler.features.risks.core.rehearsal import run_steps
 from dray.scheduler.planning.rebalance import plan_allowed_moves
+from dray.scheduler.planning.rebalance.shortages import predict_drain_shortages
 from dray.views import RebalanceGoal
-from tests.builders import a_service
+from tests.builders import a_service, node_id
 from tests.usage_cluster import UsageCluster
 
 PACKED = ServiceExtensions(policy=PackingPolicy.BINPACK)
@@ -162,7 +163,7 @@ def test_rebalancing_evens_out_memory_although_the_counts_are_equal():
 
 
 @pytest.mark.parametrize(("size", "count"), [(500 * MIB, 0), (GIB, 2)])
-def test_risks_name_the_memory_that_a_failover_would_lack(size, count):
+def test_risks_and_drains_name_the_memory_that_a_failover_would_lack(size, count):
     """Two tasks of 1 GiB exceed 2 GiB less the system's reserve."""
     cluster = UsageCluster(2 * GIB, 2 * GIB)
     cluster.deploy(*map(a_service, "ab"))
@@ -171,3 +172,5 @@ def test_risks_name_the_memory_that_a_failover_would_lack(size, count):
     run_steps(base.index_tasks())
     effects = [risk.effect for risk in run_steps(predict_risks(base)) if risk.kind == "capacity"]
     assert [effect.endswith("would lack 256 MiB") for effect in effects] == [True] * count
+    warnings = predict_drain_shortages(cluster.snapshot, cluster.observed, node_id(1))
+    assert [text.startswith("n2 lacks 256 MiB") for text in warnings] == [True] * bool(count)
