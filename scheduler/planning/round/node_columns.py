@@ -110,19 +110,24 @@ class ClusterViewBuilder:
             for node_id in counts.get(key, ())
         }
         for node_id, record in snapshot.nodes.items():
-            node = observed.nodes.get(node_id)
+            node, assignment = observed.nodes.get(node_id), snapshot.assignments.get(node_id)
             is_schedulable = is_node_schedulable(snapshot, observed, node_id)
-            inputs = _RowInputs(
+            inputs = (
                 record,
                 None if node is None else node.info,
                 is_schedulable,
                 "" if is_schedulable else not_ready_reason(snapshot, observed, node_id),
-                snapshot.assignments.get(node_id),
+                assignment,
                 _read_host_load(node),
             )
-            before = None if node_id in remeasured else self._inputs_by_node.get(node_id)
-            if not _are_inputs_unchanged(before, inputs):
-                fresh[node_id] = inputs
+            before = self._inputs_by_node.get(node_id)
+            if (
+                before is None
+                or before.assignment is not assignment
+                or before != inputs
+                or node_id in remeasured
+            ):
+                fresh[node_id] = _RowInputs(*inputs)
         removed = [node_id for node_id in self._inputs_by_node if node_id not in snapshot.nodes]
         if self._last_view is None:
             self._last_view = build_placement_view([], self._rules)
@@ -282,19 +287,6 @@ def _read_host_load(node: NodeObservation | None) -> HostLoad:
         max(0, min(cpu_millis, capacity.cpu_millis // 2)),  # the kernel shares a busy CPU
         memory_bytes if 0 <= memory_bytes <= capacity.memory_bytes else 0,
         bool(usage.memory_fault),
-    )
-
-
-def _are_inputs_unchanged(before: _RowInputs | None, now: _RowInputs) -> bool:
-    """Return whether a row is still valid."""
-    return (
-        before is not None
-        and before.assignment is now.assignment
-        and before.host_load == now.host_load
-        and before.is_schedulable is now.is_schedulable
-        and before.not_ready_reason == now.not_ready_reason
-        and (before.record is now.record or before.record == now.record)
-        and (before.info is now.info or before.info == now.info)
     )
 
 

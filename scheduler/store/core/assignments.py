@@ -32,7 +32,8 @@ import re
 import struct
 import sys
 from dataclasses import replace
-from itertools import groupby, pairwise
+from functools import lru_cache
+from itertools import groupby, pairwise, starmap
 from operator import attrgetter
 from typing import Final
 
@@ -93,7 +94,7 @@ def pack_assignment(assignment: Assignment) -> bytes:
         assignment.epoch.create_revision,
         len(groups),
     )
-    parts = [head, *(_pack_service(key, group) for key, group in groups)]
+    parts = [head, *starmap(_pack_service, groups)]
     if devices:
         parts += [_LENGTH_PREFIX.pack(sum(bool(task.gpu_ids) for task in tasks)), devices]
     return b"".join(parts)
@@ -142,30 +143,34 @@ def unpack_assignment(data: bytes, mod_revision: StoreRevision) -> Assignment:
     )
 
 
+@lru_cache(maxsize=16_384)
+def _pack_service_head(key: tuple[str, str], task_count: int, variant_count: int) -> bytes:
+    names = b"".join(_LENGTH_PREFIX.pack(len(name)) + name for name in map(str.encode, key))
+    return names + _TASK_AND_VARIANT_COUNTS.pack(task_count, variant_count)
+
+
+def _pack_variant(task: TaskAssignment) -> bytes:
+    epoch, stop = task.epoch, _STOP_NEEDS_SUCCESSOR if task.needs_successor else task.stop
+    return _TASK_VARIANT_STRUCT.pack(
+        task.service_revision, epoch.generation, epoch.create_revision, stop
+    )
+
+
 def _pack_service(key: tuple[str, str], tasks: list[TaskAssignment]) -> bytes:
     """Encode the tasks of one service."""
     count = len(tasks)
+    if count == 1:  # the usual case, since replicas are spread
+        (task,) = tasks
+        head = _pack_service_head(key, 1, 1) + _pack_variant(task)
+        return head + struct.pack("<I", task.slot.slot) + task.task_id.encode("ascii")
     assert count <= TASKS_PER_SERVICE_MAX, f"{count} tasks of {key}"
     variants: dict[bytes, int] = {}
-    columns, slots, task_ids = [], [], []
-    for task in tasks:  # in one loop: most services have one task on a node
-        stop = _STOP_NEEDS_SUCCESSOR if task.needs_successor else task.stop
-        variant = _TASK_VARIANT_STRUCT.pack(
-            task.service_revision, task.epoch.generation, task.epoch.create_revision, stop
-        )
-        columns.append(variants.setdefault(variant, len(variants)))
-        slots.append(task.slot.slot)
-        task_ids.append(task.task_id)
-    project, service = key[0].encode(), key[1].encode()
+    columns = [variants.setdefault(variant, len(variants)) for variant in map(_pack_variant, tasks)]
     parts = [
-        _LENGTH_PREFIX.pack(len(project)),
-        project,
-        _LENGTH_PREFIX.pack(len(service)),
-        service,
-        _TASK_AND_VARIANT_COUNTS.pack(count, len(variants)),
+        _pack_service_head(key, count, len(variants)),
         *variants,
-        struct.pack(f"<{count}I", *slots),
-        "".join(task_ids).encode("ascii"),
+        struct.pack(f"<{count}I", *[task.slot.slot for task in tasks]),
+        "".join([task.task_id for task in tasks]).encode("ascii"),
     ]
     if len(variants) > 1:
         parts.append(struct.pack(f"<{count}H", *columns))
