@@ -21,6 +21,7 @@ __all__ = [
     "Availability",
     "Fault",
     "FaultKind",
+    "MemoryKill",
     "NodeCondition",
     "NodeInfo",
     "NodeRecord",

@@ -493,6 +493,12 @@ ROWS = (
         ("HostConfig", "MemoryReservation"),
         2**25,
     ),
+    Row(
+        "request.default_oom_score",
+        {"request_default_oom_score": 700},
+        ("HostConfig", "OomScoreAdj"),
+        700,
+    ),
     network("nameserver", ["10.0.0.1"], "HostConfig", "Dns", nameserver="10.0.0.1"),
     network("name", "dray", "HostConfig", "NetworkMode"),
     network(

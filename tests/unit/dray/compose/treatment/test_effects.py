@@ -293,7 +293,8 @@ def test_a_key_of_placement_decides_where(service: dict[str, Any], numbers: set[
 
 def test_policy_and_preference_decide_where() -> None:
     """A policy chooses between used and empty nodes, a preference spreads over zones."""
-    reserved = {"resources": {"reservations": {"cpus": 0.5}}}
+    reserved = {"resources": {"reservations": {"cpus": 0.5, "memory": "16M"}}}
+    assert (_places({}), _places({"x-dray": {"policy": "binpack"}})) == ([node_id(1)], [node_id(3)])
     packed = _places({"deploy": reserved})
     spread = _places({"deploy": reserved, "x-dray": {"policy": "spread"}})
     assert (packed, spread) == ([node_id(3)], [node_id(1)])
