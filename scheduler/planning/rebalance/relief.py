@@ -103,7 +103,14 @@ class _Planner:
             context.observed,
             lambda mode: (mode or general) is not RebalanceMode.OFF,
         )
-        self._resting = {move.slot for move in list_recent_reliefs(record, context.now_unix_s)}
+        latest = {move.slot: move for move in list_recent_reliefs(record, context.now_unix_s)}
+        # A failover or a drain may have put a slot on another full node since.
+        self._resting = {
+            slot
+            for slot, move in latest.items()
+            for item in live_tasks_of_slot(context, slot)
+            if item.node_id == move.to_node or item.task.task_id == move.task_id
+        }
         self._resting |= {move.slot for move in (record.run.moves if record.run else ())}
         self._resting_nodes = _find_resting_nodes(record, context.now_unix_s)
         memory = [self._measure_memory(node) for node in view.nodes]

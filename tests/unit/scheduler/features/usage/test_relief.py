@@ -92,6 +92,17 @@ def test_an_old_peak_does_not_keep_a_killed_task_from_an_empty_node():
     assert _list_moved(cluster) == ["victim"]
 
 
+def test_a_moved_task_moves_again_after_a_failover_has_brought_it_back():
+    """It would otherwise crash for a day beside an empty node."""
+    cluster = _crowd({"resident": 7, "victim": 2.5})
+    cluster.run(200)
+    cluster.down = {2, 3}
+    cluster.settle()
+    cluster.down, cluster.killed = set(), {"victim"}
+    cluster.run(20)
+    assert _list_moved(cluster) == ["victim", "victim"]
+
+
 def test_a_busy_node_without_pressure_keeps_its_tasks():
     """Two empty nodes are no reason to restart anything."""
     cluster = _crowd({"a": 4, "b": 4.5})
