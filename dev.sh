@@ -266,20 +266,20 @@ run_as_root() {
 
 verb_demo() {
   ready "${HOSTS[@]}"
-  run_as_root "$python_bin" -m tests.demo "$@"
+  run_as_root "$python_bin" -m tests.tools.demo "$@"
 }
 
 verb_test() {
   ready "${HOSTS[@]}" "${COMPILERS[@]}" "${PROXIES[@]}" "${BACKUPS[@]}" shellcheck tmux curl
   [ "$(id -u)" -eq 0 ] || sudo -v || die "the layers that make hosts need root"
-  exec "$python_bin" -m tests.layers "$@"
+  exec "$python_bin" -m tests.tools.runner "$@"
 }
 
 verb_lint() {
   ready shellcheck
   .venv/bin/ruff check --quiet --fix . || true # what is left is reported below
   .venv/bin/ruff format --quiet .
-  exec "$python_bin" -m tests.layers --static "$@"
+  exec "$python_bin" -m tests.tools.runner --static "$@"
 }
 
 verb_proto() {
@@ -304,12 +304,16 @@ verb_clients() {
 verb_bench() {
   ready "${HOSTS[@]}"
   if [ $# -eq 0 ]; then
-    awk -F ' [|] |[|] ' '/^[|] `/ {gsub(/`/, ""); print $2 "  " $3}' benchmarks/README.md
+    awk -F ' [|] |[|] ' '/^## / {exit} /^[|] `/ {gsub(/`/, ""); print $2 "  " $3}' benchmarks/README.md
     return
   fi
-  [ -e "benchmarks/$1.py" ] || [ -e "benchmarks/$1/__main__.py" ] ||
-    die "there is no benchmark $1; ./dev.sh bench lists them"
-  run_as_root "$python_bin" -m "benchmarks.$1" "${@:2}"
+  local directory name=${1//.//}
+  for directory in benchmarks/ benchmarks/*/; do # the group may be left out
+    if [ -e "$directory$name.py" ] || [ -e "$directory$name/__main__.py" ]; then
+      run_as_root "$python_bin" -m "${directory//\//.}$1" "${@:2}"
+    fi
+  done
+  die "there is no benchmark $1; ./dev.sh bench lists them"
 }
 
 verb_lab() {
@@ -319,7 +323,7 @@ verb_lab() {
 
 verb_machines() {
   ready "${MACHINES[@]}"
-  run_as_root "$python_bin" -m tests.machines "$@"
+  run_as_root "$python_bin" -m tests.vms "$@"
 }
 
 verb_docs() {

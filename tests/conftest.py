@@ -8,7 +8,12 @@ import os
 
 from hypothesis import HealthCheck, settings
 
-pytest_plugins = ["tests.guard", "tests.report", "tests.texts.plugin", "tests.unmeasured"]
+pytest_plugins = [
+    "tests.support.plugins.guard",
+    "tests.support.plugins.report",
+    "tests.texts.plugin",
+    "tests.support.plugins.unmeasured",
+]
 if importlib.util.find_spec("tests.lab") and importlib.util.find_spec("tests.lab.fixtures"):
     pytest_plugins.append("tests.lab.fixtures")
 

@@ -1,1 +1,1 @@
-"""Benchmarks of a node beside `docker run`; see `__main__`."""
+"""Measures a node's containers, network, DNS and gossip."""

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.soak import images, shortages
-from tests.e2e.machines import add_transfer_block
+from tests.e2e.hosts import add_transfer_block
 from tests.lab import Lab
 from tests.lab.errors import LabError
 from tests.lab.host import Host

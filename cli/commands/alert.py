@@ -9,9 +9,9 @@ from __future__ import annotations
 import argparse
 import sys
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag, parse_duration_s
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag, parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DrayError, ErrorCode, NotFound
 
 EXAMPLES = {

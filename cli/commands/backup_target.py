@@ -9,11 +9,11 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.access.backup_target import add_target_flags, read_target_access
-from dray.cli.access.secret_input import add_passphrase_flag, read_passphrase
-from dray.cli.command_line.arguments import add_actions, add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.workflows.access.backup_target import add_target_flags, read_target_access
+from dray.cli.workflows.access.secret_input import add_passphrase_flag, read_passphrase
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -121,7 +121,7 @@ async def _add_target(
     spec: BackupTargetSpec,
     credentials: BackupCredentials,
 ) -> None:
-    from dray.cli.console.transfer import TransferDisplay
+    from dray.cli.terminal.transfer_progress import TransferDisplay
 
     with TransferDisplay(context, args.name) as display:
         async for reply in client.set_backup_target(
@@ -139,7 +139,7 @@ async def _add_target(
 
 
 async def _save_cluster(client: Client, context: Context, name: str) -> None:
-    from dray.cli.console.transfer import TransferDisplay
+    from dray.cli.terminal.transfer_progress import TransferDisplay
     from dray.cli.views.backups import format_saved
 
     with TransferDisplay(context, name) as display:

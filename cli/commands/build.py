@@ -9,9 +9,9 @@ import argparse
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_compose_flags, select_files
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_compose_flags, select_files
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import DrayError, NotFound, UsageError
 
 if TYPE_CHECKING:
@@ -73,7 +73,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _fetch_targets(context: Context, project: ProjectSpec) -> Targets:
     import asyncio
 
-    from dray.cli.connection import open_client
+    from dray.cli.base.connection import open_client
     from dray.deploy.images.building import fetch_targets
 
     with contextlib.suppress(DrayError, TimeoutError):

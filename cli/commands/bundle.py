@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 
 EXAMPLES = {"dray bundle --architecture arm64": "make a bundle for ARM64 hosts"}
 

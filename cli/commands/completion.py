@@ -7,15 +7,15 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from dray.cli.command_line.completion_candidates import (
+from dray.cli.base.context import Context
+from dray.cli.base.daemons import DAEMON_ACTIONS
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.parser.completion_candidates import (
     CANDIDATE_LISTERS_BY_KIND,
     kind_of_next_argument,
     list_candidates,
 )
-from dray.cli.command_line.tree import PREFIXES, VERBS, list_verbs_after
-from dray.cli.context import Context
-from dray.cli.daemons import DAEMON_ACTIONS
-from dray.cli.exit_status import ExitCode
+from dray.cli.parser.tree import PREFIXES, VERBS, list_verbs_after
 
 EXAMPLES = {"source <(dray completion bash)": "enable completion in this shell"}
 
@@ -105,7 +105,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         kind = kind_of_next_argument(args.words) if args.shell == "names" else args.shell
         context.out.writelines(f"{name}\n" for name in list_candidates(context, kind))
         return ExitCode.CONVERGED
-    from dray.cli.app import action_help_by_name, format_verb_help
+    from dray.cli.parser.builder import action_help_by_name, format_verb_help
 
     quoted = {verb: text.replace("'", "’") for verb, text in list_verbs_after("").items()}
     options: dict[str, list[str]] = {}
@@ -136,7 +136,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _find_long_options(text: str) -> list[str]:
     """Return the long options that appear in a help text."""
-    from dray.cli.app import EXAMPLES_HEADING
+    from dray.cli.parser.builder import EXAMPLES_HEADING
 
     arguments = text.partition(f"\n{EXAMPLES_HEADING}\n")[0]  # examples name other actions' options
     return sorted(set(re.findall(r"(?<![\w-])--[a-z][a-z-]*[a-z]", arguments)))

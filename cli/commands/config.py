@@ -13,11 +13,15 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.command_line.arguments import add_compose_flags, add_format_flag, select_files
-from dray.cli.compose.selection import drop_unused_resources, select_services, shape_for_output
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.settings import OutputFormat
+from dray.cli.base.arguments import add_compose_flags, add_format_flag, select_files
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.settings import OutputFormat
+from dray.cli.workflows.compose.selection import (
+    drop_unused_resources,
+    select_services,
+    shape_for_output,
+)
 
 if TYPE_CHECKING:
     from dray.compose import LoadRequest, Problem
@@ -119,9 +123,9 @@ def _print_project(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _print_deployed_project(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.command_line.targets import resolve_project
-    from dray.cli.compose.deployed import fetch_deployed_spec
-    from dray.cli.console.render import write_json_or_yaml
+    from dray.cli.base.render import write_json_or_yaml
+    from dray.cli.base.targets import resolve_project
+    from dray.cli.workflows.compose.deployed import fetch_deployed_spec
     from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
     from dray.compose.export import export_project, hide_sensitive_values
 
@@ -233,7 +237,10 @@ def _validate_project(
         context.warn(f"ignored: {problem}")
     refused = collect_deploy_errors(projected) if is_full else ()
     if is_full and not refused:
-        from dray.cli.compose.offline_checks import find_mount_problems, find_request_problems
+        from dray.cli.workflows.compose.offline_checks import (
+            find_mount_problems,
+            find_request_problems,
+        )
 
         refused = find_request_problems(projected.project, canonical)
         for problem in find_mount_problems(projected.project, canonical, request):
@@ -261,7 +268,7 @@ def _print_config(config: Mapping[str, Any], args: argparse.Namespace, context: 
     elif args.hash is not None:
         _print_lines(context, _service_hash_lines(config, args.hash))
     else:
-        from dray.cli.console.render import write_json_or_yaml
+        from dray.cli.base.render import write_json_or_yaml
         from dray.compose.canonical.shape import json_view
         from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
 

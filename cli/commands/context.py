@@ -10,9 +10,9 @@ import dataclasses
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 
 EXAMPLES = {
     "dray context ls": "list the clusters that you have logged in to",
@@ -93,7 +93,7 @@ def _show_context(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _renew_context(args: argparse.Namespace, context: Context) -> ExitCode:
 
-    from dray.cli.connection import call_cluster
+    from dray.cli.base.connection import call_cluster
     from dray.cli.views.text import format_timestamp
     from dray.contexts.renewal import renew_context_certificate
 

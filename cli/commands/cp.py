@@ -12,13 +12,9 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import (
-    add_index_flag,
-    add_project_flags,
-    parse_replica,
-)
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.targets import add_index_flag, add_project_flags, parse_replica
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -85,8 +81,8 @@ async def _copy_files(
     source: tuple[str, str] | None,
     target: tuple[str, str] | None,
 ) -> ExitCode:
-    from dray.cli.connection import open_client
-    from dray.cli.wait.started import wait_for_containers
+    from dray.cli.base.connection import open_client
+    from dray.cli.workflows.wait.started import wait_for_containers
     from dray.views import CopyOptions
 
     name, path = source or target or ("", "")
@@ -117,7 +113,7 @@ async def copy_and_report(
     is_out: bool,
 ) -> None:
     """Copy between a local path and the target in `options`, and print the size."""
-    from dray.cli.archives import copy_from_container, copy_to_container
+    from dray.cli.workflows.storage.archives import copy_from_container, copy_to_container
 
     if args.target == "-":
         async for chunk in client.copy_from_task(options):
@@ -135,7 +131,7 @@ async def copy_and_report(
 async def _read_stdin() -> AsyncIterator[bytes]:
     import asyncio
 
-    from dray.cli.archives import CHUNK_BYTES
+    from dray.cli.workflows.storage.archives import CHUNK_BYTES
 
     while chunk := await asyncio.to_thread(sys.stdin.buffer.read, CHUNK_BYTES):
         yield chunk

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.addresses import ADDRESSES_MAX, HostPort, is_loopback, parse_host_port, parse_host_ports
-from dray.cli.command_line.arguments import add_actions, add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.cluster.ports import API_PORT
 from dray.errors import InvalidRequest, UsageError
 
@@ -94,8 +94,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 def _add_key(args: argparse.Namespace, context: Context) -> None:
     from dray.access.deploy_key import DeployCredential
     from dray.access.token import Token
-    from dray.cli.access.tokens import pin_ca, read_ca_public_key
     from dray.cli.views.deploy_keys import describe_next_step, key_to_json
+    from dray.cli.workflows.access.tokens import pin_ca, read_ca_public_key
 
     rule = _build_rule(args)
     token = Token.new(read_ca_public_key(context))

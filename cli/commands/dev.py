@@ -7,12 +7,12 @@ import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.cluster.ports import API_PORT
 
 if TYPE_CHECKING:
-    from dray.cli.dev import DevSettings
+    from dray.cli.workflows.dev import DevSettings
 
 
 EXAMPLES = {"dray dev": "run a one-node cluster until Ctrl-C"}
@@ -46,8 +46,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
     import platform
 
-    from dray.cli.dev import DevSettings
-    from dray.cli.dev.cluster import node_name_from_hostname
+    from dray.cli.workflows.dev import DevSettings
+    from dray.cli.workflows.dev.cluster import node_name_from_hostname
 
     environment = dict(context.settings.environment)
     settings = DevSettings(
@@ -63,7 +63,7 @@ async def _run_dev_cluster(settings: DevSettings, context: Context) -> ExitCode:
     import asyncio
     import signal
 
-    from dray.cli.dev import DevCluster
+    from dray.cli.workflows.dev import DevCluster
 
     loop = asyncio.get_running_loop()
     main = asyncio.current_task()

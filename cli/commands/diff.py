@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format_flag, parse_revision
-from dray.cli.command_line.targets import add_project_flags, parse_target
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag, parse_revision
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_project_flags, parse_target
 
 EXAMPLES = {
     "dray diff shop/web": "show what the newest revision changed",

@@ -5,15 +5,15 @@ from __future__ import annotations
 import argparse
 import contextlib
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.command_line.targets import (
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import (
     NoProjectError,
     add_project_flags,
     project_from_flags,
     resolve_project,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
 
 EXAMPLES = {"dray dns db -p shop --service web": "resolve db as a container of web would"}
 

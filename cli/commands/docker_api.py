@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DrayError
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ async def _serve_socket(
 ) -> ExitCode:
     import asyncio
 
-    from dray.cli.connector import ContextConnector
+    from dray.cli.workflows.docker_api.connector import ContextConnector
     from dray.clock import SystemClock
     from dray.docker_api.cluster import CachedCluster
     from dray.docker_api.engine import EngineProxy
@@ -121,7 +121,7 @@ async def _serve_node_sockets(
     """Serve the node's sockets, which outlive this process, until they are idle."""
     import asyncio
 
-    from dray.cli.node_connectors import NodeConnectorFactory
+    from dray.cli.workflows.docker_api.node_connectors import NodeConnectorFactory
     from dray.clock import SystemClock
     from dray.docker_api.engine import EngineProxy
     from dray.docker_api.listening import inherit_sockets

@@ -9,9 +9,9 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
-from dray.cli.problems import UNKNOWN_PROBLEMS, fetch_problems
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.workflows.diagnostics.problems import UNKNOWN_PROBLEMS, fetch_problems
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -39,8 +39,8 @@ def run(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _examine(client: Client, context: Context) -> tuple[list[str], list[str]]:
     """Return the notes and the problems."""
-    from dray.cli import port_probes
     from dray.cli.views.problems import describe_problem
+    from dray.cli.workflows.ingress import port_probes
     from dray.deploy.node_gaps import describe_node_gaps
     from dray.machine.core.capabilities import REPORTED_USES
     from dray.model import NodeCondition

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_stop_flags, read_stop_grace_s
-from dray.cli.command_line.targets import add_project_flags, parse_services
-from dray.cli.compose.local_project import (
+from dray.cli.base.arguments import add_stop_flags, read_stop_grace_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.targets import add_project_flags, parse_services
+from dray.cli.workflows.compose.local_project import (
     list_unselected,
     load_local_project,
     warn_about_unselected,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.lifecycle import fetch_services, select_services
-from dray.errors import NotFound, Unimplemented
+from dray.cli.workflows.services.remove import remove_services
+from dray.cli.workflows.services.selection import fetch_services, select_services
+from dray.errors import NotFound
 
 if TYPE_CHECKING:
     from dray.client import Client, Write
@@ -28,8 +29,6 @@ EXAMPLES = {
     "dray down -p shop": "remove the project shop, but keep its volumes",
     "dray down shop/worker": "remove one service",
 }
-
-PARTIAL_APPLY_WIRE_MINOR_MIN: Final = 4  # first `wire_minor` that supports partial applies
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -69,10 +68,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _remove_project_or_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
 ) -> ExitCode:
-    from dray.cli.connection import open_client
-    from dray.cli.storage.cleanup import note_kept_anonymous_volumes
-    from dray.cli.wait.hooks import HookWatch
-    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+    from dray.cli.base.connection import open_client
+    from dray.cli.workflows.storage.cleanup import note_kept_anonymous_volumes
+    from dray.cli.workflows.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.client import Write
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
@@ -160,7 +159,7 @@ async def _find_unselected_volumes(client: Client, local: Loaded) -> set[str]:
 
     `db@` stands for the anonymous volumes of db.
     """
-    from dray.cli.storage.cleanup import try_fetch_inventory
+    from dray.cli.workflows.storage.cleanup import try_fetch_inventory
     from dray.cluster.anonymous_volumes import parse_anonymous_key
     from dray.names import job_of_run
 
@@ -197,10 +196,10 @@ async def _remove_project_and_wait(
 ) -> ExitCode:
     import asyncio
 
-    from dray.cli.connection import print_warnings
-    from dray.cli.console.status_line import StatusLine
-    from dray.cli.storage.cleanup import summarize_volume_removal, try_fetch_inventory
+    from dray.cli.base.connection import print_warnings
+    from dray.cli.terminal.status_line import StatusLine
     from dray.cli.views.text import pluralize
+    from dray.cli.workflows.storage.cleanup import summarize_volume_removal, try_fetch_inventory
     from dray.deploy.removed import wait_until_project_gone
 
     before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
@@ -230,33 +229,6 @@ async def _remove_project_and_wait(
     return ExitCode.CONVERGED
 
 
-async def remove_services(
-    client: Client, project: str, services: Sequence[str], write: Write | None = None
-) -> None:
-    """Remove some services of a project; the rest of it stays.
-
-    Raises:
-        DrayError: There is none of that name, or the schedulers cannot do it yet.
-    """
-    from dray.client import Write
-    from dray.model import ProjectSpec
-
-    write = write or Write()
-    if (await client.get_cluster_info()).wire_minor < PARTIAL_APPLY_WIRE_MINOR_MIN:
-        raise Unimplemented(
-            "the cluster's schedulers are older than this command", hint="upgrade them first"
-        )
-    listed = (await client.list_services(project)).services
-    runs_by_service = {service.record.spec.name: service.record.spec.dray.run for service in listed}
-    if missing := [name for name in services if name not in runs_by_service]:
-        raise NotFound(f"there is no service {project}/{missing[0]}", hint="see `dray ps`")
-    for name in services:
-        if runs_by_service[name] is not None:  # a one-off run is removed when it stops
-            await client.stop_run(project, name, write)
-    if removed := [f"services.{name}" for name in services if runs_by_service[name] is None]:
-        await client.apply_project(ProjectSpec(project), write, is_partial=True, removed=removed)
-
-
 async def _remove_services_and_wait(
     client: Client,
     args: argparse.Namespace,
@@ -268,7 +240,7 @@ async def _remove_services_and_wait(
     """Remove some services of a project, and wait until their tasks have ended."""
     import asyncio
 
-    from dray.cli.console.status_line import StatusLine
+    from dray.cli.terminal.status_line import StatusLine
     from dray.deploy.removed import wait_until_tasks_gone
 
     if args.volumes:

@@ -7,15 +7,15 @@ import json
 import time
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format_flag, parse_past_time
-from dray.cli.command_line.targets import (
+from dray.cli.base.arguments import add_format_flag, parse_past_time
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.targets import (
     add_project_flags,
     note_difference_for_scripts,
     parse_target,
     select_listed_project,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
 from dray.utils.terminal_text import escape_line
 
 if TYPE_CHECKING:
@@ -98,7 +98,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def follow(args: argparse.Namespace, context: Context, project: str, last: int) -> ExitCode:
     """Print the events that follow a given one, a line each, until Ctrl-C."""
-    from dray.cli.connection import open_client
+    from dray.cli.base.connection import open_client
     from dray.cli.views.lists import EventsView
     from dray.cli.views.text import enum_name
     from dray.views import WatchKind

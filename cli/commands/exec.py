@@ -11,18 +11,13 @@ import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import (
-    add_index_flag,
-    add_project_flags,
-    parse_replica,
-    read_variables,
-)
-from dray.cli.context import Context
-from dray.cli.exit_status import UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import UsageError
+from dray.cli.base.targets import add_index_flag, add_project_flags, parse_replica, read_variables
 from dray.errors import FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
-    from dray.cli.command_line.targets import ServiceTarget
+    from dray.cli.base.targets import ServiceTarget
     from dray.client import Client
     from dray.views import ExecStart, TaskTarget
 
@@ -85,7 +80,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     if not args.command:
         raise UsageError("no command was given", hint="dray exec SERVICE COMMAND …")
     has_tty = not (args.no_tty or args.detach) and sys.stdin.isatty() and sys.stdout.isatty()
-    from dray.cli.console.terminal import run_attached
+    from dray.cli.terminal.attach import run_attached
 
     name = parse_replica(args.target, args, context)
     start = _build_exec_request(args, context, has_tty and args.has_stdin)
@@ -100,8 +95,8 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 async def _choose_container(client: Client, context: Context, name: ServiceTarget) -> TaskTarget:
     """Return a replica; if none runs, a one-off run of the service, as Compose does."""
-    from dray.cli.one_offs import find_running_one_off
-    from dray.cli.wait.started import wait_for_containers
+    from dray.cli.workflows.services.one_offs import find_running_one_off
+    from dray.cli.workflows.wait.started import wait_for_containers
     from dray.views import TaskTarget
 
     try:
@@ -140,7 +135,7 @@ def _resolve_environment(args: argparse.Namespace, context: Context) -> tuple[st
 
 
 def _build_exec_request(args: argparse.Namespace, context: Context, has_tty: bool) -> ExecStart:
-    from dray.cli.console.terminal import terminal_size
+    from dray.cli.terminal.attach import terminal_size
     from dray.views import ExecStart, TaskTarget
 
     name = parse_replica(args.target, args, context)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.command_line.targets import add_project_flags, parse_target
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_project_flags, parse_target
 
 EXAMPLES = {"dray history shop/web": "see who deployed each revision, and which ones failed"}
 

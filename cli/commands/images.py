@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.command_line.targets import (
-    note_difference_for_scripts,
-)
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import note_difference_for_scripts
 
 EXAMPLES = {"dray images n1 n2": "list the images on two nodes"}
 
@@ -22,8 +20,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Query the nodes, and list each image once."""
-    from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import ImagesView
+    from dray.cli.workflows.storage.inventory import fetch_inventory
 
     note_difference_for_scripts(
         context, "this lists the images of nodes; see `dray config --images`"

@@ -8,17 +8,13 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import (
-    add_actions,
-    add_format_flag,
-    add_timeout_flag,
-)
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag, add_timeout_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DrayError
 
 if TYPE_CHECKING:
-    from dray.cli.swarm.importing import CompletedMigrationStep
+    from dray.cli.workflows.swarm.importing import CompletedMigrationStep
     from dray.views import Node
 
 
@@ -103,8 +99,8 @@ def _end_in_order(context: Context) -> None:
 
 
 async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.swarm.importing import apply_plan, select_steps, write_migration_plan
-    from dray.cli.views.swarm import SwarmPlanView
+    from dray.cli.workflows.swarm.core.views import SwarmPlanView
+    from dray.cli.workflows.swarm.importing import apply_plan, select_steps, write_migration_plan
     from dray.clock import SystemClock
     from dray.machine.engine_client import EngineClient, dial_unix_socket
 
@@ -134,7 +130,7 @@ async def _run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _report_steps(context: Context, moving: AsyncIterator[CompletedMigrationStep]) -> None:
     """Report migrated stacks: at once as text, or at the end in structured formats."""
-    from dray.cli.views.swarm import SwarmMigratedView
+    from dray.cli.workflows.swarm.core.views import SwarmMigratedView
 
     is_plain = not context.is_table
     moved = []
@@ -151,7 +147,7 @@ async def _report_steps(context: Context, moving: AsyncIterator[CompletedMigrati
 
 async def _fetch_nodes(context: Context, *, is_needed: bool) -> Sequence[Node]:
     """Return the cluster's nodes; none if a cluster is optional and does not exist yet."""
-    from dray.cli.connection import open_client
+    from dray.cli.base.connection import open_client
 
     try:
         async with open_client(context) as client:

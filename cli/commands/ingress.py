@@ -11,9 +11,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag, add_wait_flags
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import NotFound
 
 if TYPE_CHECKING:
@@ -133,24 +133,24 @@ def run(args: argparse.Namespace, context: Context) -> int:
 def _enable_ingress(args: argparse.Namespace, context: Context) -> int:
     import asyncio
 
-    from dray.cli.proxy_options import parse_acme_settings
+    from dray.cli.workflows.ingress.proxy_options import parse_acme_settings
 
     return asyncio.run(_deploy_proxies(args, context, parse_acme_settings(args)))
 
 
 async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
-    from dray.cli.certificate_renewal import warn_of_kept_certificates
-    from dray.cli.connection import open_client, print_warnings
-    from dray.cli.ingress_on_demand import clear_on_demand_label
-    from dray.cli.proxy_options import (
+    from dray.cli.base.connection import open_client, print_warnings
+    from dray.cli.views.changes import ChangesView
+    from dray.cli.workflows.ingress.certificate_renewal import warn_of_kept_certificates
+    from dray.cli.workflows.ingress.on_demand import clear_on_demand_label
+    from dray.cli.workflows.ingress.proxy_options import (
         check_caddy_version,
         choose_default_image,
         choose_setup,
         find_deployed_setup,
         parse_proxy_flags,
     )
-    from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
     from dray.cluster.ingress import proxy_project
 
     option_changes = parse_proxy_flags(args)
@@ -213,7 +213,7 @@ def _show_status(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _renew_certificates(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.certificate_renewal import renew_certificates
+    from dray.cli.workflows.ingress.certificate_renewal import renew_certificates
 
     if args.hosts and args.all:
         raise UsageError("give either host names or --all")
@@ -239,7 +239,7 @@ def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _disable_ingress(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.commands import down
-    from dray.cli.ingress_on_demand import clear_on_demand_label
+    from dray.cli.workflows.ingress.on_demand import clear_on_demand_label
     from dray.cluster.ingress import PROXY
 
     async def cancel_on_demand(client: Client) -> bool:

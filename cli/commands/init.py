@@ -11,11 +11,12 @@ import argparse
 from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.commands.join import add_host_flags, prepare_host_setup
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.remote.flags import add_ssh_flags
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.commands.join import prepare_host_setup
+from dray.cli.workflows.nodes.flags import add_host_flags
+from dray.cli.workflows.remote.flags import add_ssh_flags
 from dray.cluster.ports import API_PORT
 from dray.contexts.store import ContextStore
 from dray.errors import AlreadyExists
@@ -133,7 +134,7 @@ def _bootstrap_remote_host(args: argparse.Namespace, context: Context) -> ExitCo
     """Run this command on another host, with the same flags."""
     import asyncio
 
-    from dray.cli.remote.creating import create_cluster
+    from dray.cli.workflows.remote.create_cluster import create_cluster
 
     values = {
         "--advertise": args.advertise,
@@ -188,7 +189,7 @@ def cluster_to_json(created: CreatedCluster, worker: str, manager: str) -> dict[
 
 def save_admin_context(contexts: ContextStore, made: CreatedCluster, name: str) -> None:
     """Save a context for the cluster's first admin on this host."""
-    from dray.cli.access.saving import save_login_context
+    from dray.cli.workflows.access.saved_context import save_login_context
     from dray.host.setup import ADMIN_USER_NAME
     from dray.views import Role, User
 

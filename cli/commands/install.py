@@ -10,9 +10,9 @@ import argparse
 import os
 from pathlib import Path
 
-from dray.cli.command_line.arguments import add_ready_timeout_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_ready_timeout_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import FailedPrecondition, UsageError
 
 EXAMPLES = {

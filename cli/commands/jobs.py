@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.command_line.targets import add_project_flags, parse_services, project_from_flags
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_project_flags, parse_services, project_from_flags
 
 EXAMPLES = {"dray jobs": "list all jobs", "dray jobs shop/backup": "list the runs of one job"}
 

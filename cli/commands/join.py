@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import argparse
 from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dray.addresses import parse_host_ports
-from dray.cli.command_line.arguments import parse_duration_s
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.workflows.nodes.flags import DEFAULT_DOCKER_HOST, add_host_flags, add_nat_flag
 from dray.cluster.ports import API_PORT
 from dray.errors import InvalidRequest
 
@@ -27,8 +28,6 @@ EXAMPLES = {
     "dray join 192.0.2.1 --token - < token.txt": "join as a worker, as root",
     "dray join 192.0.2.1 --manager": "join as a manager; prompts for the token",
 }
-
-DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -59,43 +58,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add_host_flags(parser)
 
 
-def add_nat_flag(parser: argparse.ArgumentParser) -> None:
-    """Add the flag that `dray join` and `dray readdress` share."""
-    parser.add_argument(
-        "--behind-nat",
-        action="store_true",
-        help="the other nodes cannot call this worker, or its address changes: reach it through "
-        "WireGuard and the managers (default: if NAT is detected)",
-    )
-
-
-def add_host_flags(parser: argparse.ArgumentParser) -> None:
-    """Add the host options that `dray init` and `dray join` share."""
-    parser.add_argument(
-        "--advertise",
-        metavar="ADDRESS",
-        default="",
-        help="IP address at which the other nodes reach this one (default: as before; else its "
-        "address towards the manager, or for `init` that of the default route)",
-    )
-    parser.add_argument(
-        "--name",
-        default="",
-        help="name of this node (default: as before, or its host name)",
-    )
-    parser.add_argument(
-        "--docker-host",
-        metavar="SOCKET",
-        default="",
-        help=f"socket of the Docker Engine (default: as before, or {DEFAULT_DOCKER_HOST})",
-    )
-
-
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Join the cluster, and print this node's role."""
     import asyncio
 
-    from dray.cli.access.secret_input import read_token
+    from dray.cli.workflows.access.secret_input import read_token
     from dray.client.joining import choose_scheduler, wait_for_scheduler
     from dray.host.clone_guard import refuse_if_clone
     from dray.host.layout import HostLayout
@@ -142,7 +109,7 @@ def prepare_host_setup(
     """
     import platform
 
-    from dray.cli.dev.cluster import node_name_from_hostname
+    from dray.cli.workflows.dev.cluster import node_name_from_hostname
     from dray.host.layout import HostLayout
     from dray.host.membership import read_cluster_membership
     from dray.host.setup import HostOptions, HostSetup

@@ -8,10 +8,10 @@ import sys
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_timeout_flag
-from dray.cli.console.confirm import ask_yes_no
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_timeout_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.terminal.confirm import ask_yes_no
 from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ class _LeavingNode:
         Raises:
             FailedPrecondition: Tasks or the cluster cannot do without this node.
         """
-        from dray.cli.node_registration import open_registered_node
+        from dray.cli.workflows.nodes.deregistration import open_registered_node
         from dray.host.leaving import check_can_leave
 
         async with open_registered_node(self._context, self._node) as registration:
@@ -140,7 +140,7 @@ class _LeavingNode:
 
     async def leave(self) -> CleanupResult:
         """Remove the node from the cluster."""
-        from dray.cli.node_registration import open_registered_node
+        from dray.cli.workflows.nodes.deregistration import open_registered_node
         from dray.host.leaving import leave_cluster
 
         if self._is_clone:

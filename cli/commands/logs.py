@@ -10,8 +10,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort
-from dray.cli.command_line.arguments import parse_past_time
-from dray.cli.command_line.targets import (
+from dray.cli.base.arguments import parse_past_time
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.targets import (
     add_index_flag,
     add_project_flags,
     are_declared,
@@ -20,9 +22,7 @@ from dray.cli.command_line.targets import (
     read_variables,
     resolve_project,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.lifecycle import fetch_services, list_pre_start_steps
+from dray.cli.workflows.services.selection import fetch_services, list_pre_start_steps
 from dray.errors import DrayError, NotFound
 from dray.utils.terminal_text import get_raw_stream
 
@@ -167,8 +167,8 @@ async def _drop_one_offs(
     declared: Collection[str],
 ) -> AsyncIterator[tuple[LogLine, ...]]:
     """Yield the lines, except those of one-off runs that the query does not name."""
-    from dray.cli.connection import open_client
-    from dray.cli.one_offs import is_one_off
+    from dray.cli.base.connection import open_client
+    from dray.cli.workflows.services.one_offs import is_one_off
     from dray.names import job_of_run
 
     deployed, is_announced = None, False
@@ -222,7 +222,7 @@ def _list_hidden_services(args: argparse.Namespace, context: Context) -> set[str
 
 async def _print_access_log(args: argparse.Namespace, context: Context) -> ExitCode:
     """Print the access log: the last matching requests, or new ones with `--follow`."""
-    from dray.cli.connection import open_client
+    from dray.cli.base.connection import open_client
     from dray.cli.views.access_log import AccessLogFormatter
     from dray.cluster.ingress import PROXY
 
@@ -267,9 +267,9 @@ async def _stream_log_lines(
     """Yield log lines as they arrive, and print the stream's notices."""
     import asyncio
 
-    from dray.cli.connection import open_client
-    from dray.cli.context import reload_context
-    from dray.cli.log_stream import follow_until_exit, stream_logs_with_resume
+    from dray.cli.base.connection import open_client
+    from dray.cli.base.context import reload_context
+    from dray.cli.workflows.logs.stream import follow_until_exit, stream_logs_with_resume
 
     now = context
     next_host: HostPort | None = None

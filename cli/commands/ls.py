@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 import re
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 
 EXAMPLES = {"dray ls --format json": "list projects for a script"}
 

@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag, add_timeout_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.remote.flags import add_node_add_arguments, validate_node_add_arguments
+from dray.cli.base.arguments import add_actions, add_format_flag, add_timeout_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.workflows.remote.flags import add_node_add_arguments, validate_node_add_arguments
 from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
@@ -163,7 +163,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
     if args.action == "doctor" and sys.platform != "linux":
         raise FailedPrecondition("this computer is not a node", hint="use `dray doctor`")
     if args.action in _DAEMON_ACTION_HELP:
-        from dray.cli.daemons import run_daemon
+        from dray.cli.base.daemons import run_daemon
 
         return run_daemon("node", args.action, args.settings)
     return _HANDLERS_BY_ACTION[args.action](args, context)
@@ -187,7 +187,7 @@ def _add_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
     validate_node_add_arguments(args)
-    from dray.cli.remote.adding import add_nodes, print_user_data
+    from dray.cli.workflows.remote.add_nodes import add_nodes, print_user_data
 
     asyncio.run((print_user_data if args.cloud_init else add_nodes)(args, context))
     return ExitCode.CONVERGED
@@ -206,7 +206,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
 
     def act(args: argparse.Namespace, context: Context) -> ExitCode:
 
-        from dray.cli.wait.drained import DrainProblems, predict_drain_problems
+        from dray.cli.workflows.wait.drained import DrainProblems, predict_drain_problems
         from dray.model import Availability
 
         wanted: Availability = Availability[name]
@@ -226,7 +226,7 @@ def _make_availability_handler(name: str) -> Callable[[argparse.Namespace, Conte
 
 
 def _drain_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.wait.drained import list_shutdown_warnings, wait_until_safe
+    from dray.cli.workflows.wait.drained import list_shutdown_warnings, wait_until_safe
 
     _make_availability_handler("DRAIN")(args, context)
     if args.wait:
@@ -275,7 +275,7 @@ def _edit_protected_labels(args: argparse.Namespace, context: Context) -> ExitCo
 
 
 def _edit_taints(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.node_taints import run_taint_command
+    from dray.cli.workflows.nodes.taints import run_taint_command
 
     return run_taint_command(args, context)
 
@@ -293,7 +293,7 @@ def _remove_nodes(args: argparse.Namespace, context: Context) -> ExitCode:
     for node in args.nodes:
         # No node's name has these, so a mistyped name never reaches a host.
         if any(character in node for character in "@.:"):
-            from dray.cli.remote.removing import remove_host
+            from dray.cli.workflows.remote.remove_nodes import remove_host
 
             asyncio.run(remove_host(args, context, node))
             continue

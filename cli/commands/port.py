@@ -6,13 +6,9 @@ import argparse
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import (
-    ServiceTarget,
-    add_project_flags,
-    parse_target,
-)
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.targets import ServiceTarget, add_project_flags, parse_target
 from dray.errors import FailedPrecondition, NotFound
 
 if TYPE_CHECKING:
@@ -73,8 +69,8 @@ async def _fetch_ports(
     client: Client, context: Context, name: ServiceTarget
 ) -> tuple[PublishedPort, ...]:
     """Return a service's ports; just after a deployment, once its container has started."""
-    from dray.cli.log_stream import has_exited
-    from dray.cli.wait.started import POLL_INTERVAL_S, fetch_replicas, is_start_due
+    from dray.cli.workflows.logs.stream import has_exited
+    from dray.cli.workflows.wait.started import POLL_INTERVAL_S, fetch_replicas, is_start_due
     from dray.clock import SystemClock
     from dray.utils.polling import poll
 

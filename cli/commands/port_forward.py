@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import add_project_flags, parse_target
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_project_flags, parse_target
 from dray.errors import DrayError, FailedPrecondition, PermissionDenied
 
 if TYPE_CHECKING:
@@ -85,7 +85,7 @@ async def _forward_ports(
     import asyncio
     import signal
 
-    from dray.cli.connection import open_client
+    from dray.cli.base.connection import open_client
 
     stopping = asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
-from dray.cli.command_line.targets import add_project_flags, parse_target
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag, add_wait_flags
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_project_flags, parse_target
 
 EXAMPLES = {"dray promote shop/web": "give the new revision all the traffic"}
 
@@ -28,9 +28,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _promote_revision(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import open_client
+    from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
 
     name = parse_target(args.service, args, context, has_slot=False)
     async with open_client(context) as client:

@@ -6,8 +6,10 @@ import argparse
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.command_line.targets import (
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.targets import (
     NoProjectError,
     add_project_flags,
     are_declared,
@@ -16,9 +18,11 @@ from dray.cli.command_line.targets import (
     resolve_project,
     select_listed_project,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.lifecycle import fetch_services, list_pre_start_steps, list_stopped_replicas
+from dray.cli.workflows.services.selection import (
+    fetch_services,
+    list_pre_start_steps,
+    list_stopped_replicas,
+)
 from dray.errors import NotFound
 
 if TYPE_CHECKING:
@@ -156,7 +160,7 @@ def _fetch_tasks(
 def _drop_one_offs(
     context: Context, project: str, named: Sequence[str], tasks: list[Task]
 ) -> list[Task]:
-    from dray.cli.one_offs import is_one_off
+    from dray.cli.workflows.services.one_offs import is_one_off
     from dray.names import job_of_run
 
     runs = {task.slot.service for task in tasks if job_of_run(task.slot.service)} - set(named)

@@ -13,10 +13,10 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dray.addresses import HostPort, parse_host_port
-from dray.cli.commands.join import add_nat_flag
-from dray.cli.console.confirm import ask_yes_no
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.terminal.confirm import ask_yes_no
+from dray.cli.workflows.nodes.flags import add_nat_flag
 from dray.cluster.ports import API_PORT
 from dray.errors import FailedPrecondition, InvalidRequest
 

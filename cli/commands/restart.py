@@ -5,16 +5,16 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format_flag, add_stop_flags, read_stop_grace_s
-from dray.cli.command_line.targets import add_service_arguments, parse_services
-from dray.cli.compose.local_project import (
+from dray.cli.base.arguments import add_format_flag, add_stop_flags, read_stop_grace_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_service_arguments, parse_services
+from dray.cli.workflows.compose.local_project import (
     list_unselected,
     load_local_project,
     warn_about_unselected,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
-from dray.cli.lifecycle import (
+from dray.cli.workflows.services.selection import (
     fetch_services,
     list_stopped_replicas,
     note_discarded_files,
@@ -51,10 +51,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _restart_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
 ) -> ExitCode:
-    from dray.cli.connection import open_client
+    from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import report_changes_and_wait
-    from dray.cli.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
+    from dray.cli.workflows.wait.hooks import HookWatch
     from dray.client import Write
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))

@@ -5,10 +5,10 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format_flag, add_wait_flags, parse_revision
-from dray.cli.command_line.targets import add_project_flags, parse_target, project_from_flags
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_format_flag, add_wait_flags, parse_revision
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.targets import add_project_flags, parse_target, project_from_flags
 
 if TYPE_CHECKING:
     from dray.views import RevertProjectDataResponse, RevertProjectResponse
@@ -63,9 +63,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import open_client
+    from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
 
     name = parse_target(args.service, args, context, has_slot=False)
     async with open_client(context) as client:
@@ -76,11 +76,11 @@ async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCod
 
 
 async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import open_client
-    from dray.cli.console.confirm import require_confirmation
-    from dray.cli.storage.snapshots import revert_with_data
+    from dray.cli.base.connection import open_client
+    from dray.cli.terminal.confirm import require_confirmation
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import report_changes_and_wait
+    from dray.cli.workflows.storage.snapshots import revert_with_data
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
 
     project = project_from_flags(args, context)
     if not project:

@@ -9,10 +9,10 @@ from __future__ import annotations
 import argparse
 from typing import Any, Final
 
-from dray.cli.command_line.arguments import add_compose_flags
+from dray.cli.base.arguments import add_compose_flags
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import UsageError
 from dray.cli.commands import daemon
-from dray.cli.context import Context
-from dray.cli.exit_status import UsageError
 from dray.errors import InvalidRequest
 
 EXAMPLES = {
@@ -116,9 +116,9 @@ def run(args: argparse.Namespace, context: Context) -> int:
         return daemon.run(args, context)
     if args.command[:1] == ["--"]:
         del args.command[0]
-    from dray.cli.running.options import build_run_options, parse_entrypoint
-    from dray.cli.running.preparation import prepare_run
-    from dray.cli.running.session import execute_run
+    from dray.cli.workflows.run.options import build_run_options, parse_entrypoint
+    from dray.cli.workflows.run.preparation import prepare_run
+    from dray.cli.workflows.run.session import execute_run
 
     parse_entrypoint(args.entrypoint)  # before anything is deployed
     if args.publish and args.service_ports:

@@ -6,10 +6,10 @@ import argparse
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
-from dray.cli.command_line.targets import add_project_flags, are_declared, parse_target
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_format_flag, add_wait_flags
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.targets import add_project_flags, are_declared, parse_target
 
 if TYPE_CHECKING:
     from dray.views import Service
@@ -40,12 +40,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _scale_services(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import open_client
-    from dray.cli.lifecycle import fetch_services, find_dependencies, list_stopped_replicas
+    from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
-    from dray.cli.wait.converged import report_changes_and_wait
-    from dray.cli.wait.hooks import HookWatch
-    from dray.cli.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+    from dray.cli.workflows.services.selection import (
+        fetch_services,
+        find_dependencies,
+        list_stopped_replicas,
+    )
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
+    from dray.cli.workflows.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
     project, replicas = _parse_replica_counts(args, context)
     async with open_client(context) as client:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 
 EXAMPLES = {"dray schema > compose.schema.json": "save the schema for your editor"}
 

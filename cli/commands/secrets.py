@@ -11,10 +11,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag
-from dray.cli.command_line.targets import add_project_flags, project_from_flags
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_project_flags, project_from_flags
 from dray.errors import NotFound
 
 if TYPE_CHECKING:

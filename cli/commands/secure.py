@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
 EXAMPLES = {"dray secure": "migrate a cluster from an external etcd to mTLS and managed etcd"}

@@ -6,21 +6,21 @@ import argparse
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import (
+from dray.cli.base.arguments import (
     WAIT_TIMEOUT_S_MAX,
     add_format_flag,
     add_wait_flags,
     parse_duration_s,
 )
-from dray.cli.command_line.targets import add_service_arguments, parse_services
-from dray.cli.compose.local_project import (
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import add_service_arguments, parse_services
+from dray.cli.workflows.compose.local_project import (
     list_unselected,
     load_local_project,
     warn_about_unselected,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
-from dray.cli.lifecycle import (
+from dray.cli.workflows.services.selection import (
     fetch_services,
     find_dependencies,
     list_stopped_replicas,
@@ -69,8 +69,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 async def _start_services(
     args: argparse.Namespace, context: Context, project: str, names: list[str], local: Loaded | None
 ) -> ExitCode:
-    from dray.cli.connection import open_client
-    from dray.cli.wait.converged import report_changes_and_wait, wait_and_report_outcome
+    from dray.cli.base.connection import open_client
+    from dray.cli.workflows.wait.converged import report_changes_and_wait, wait_and_report_outcome
     from dray.deploy.rollout.progress import RolloutTracker
     from dray.model import ServiceModeKind
 

@@ -7,10 +7,10 @@ import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
-from dray.cli.problems import UNKNOWN_PROBLEMS, fetch_problems
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.workflows.diagnostics.problems import UNKNOWN_PROBLEMS, fetch_problems
 from dray.cluster.ports import STORE_PORT
 from dray.errors import DeadlineExceeded, DrayError, Unavailable
 

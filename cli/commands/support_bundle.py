@@ -11,9 +11,9 @@ import argparse
 import time
 from pathlib import Path
 
-from dray.cli.command_line.arguments import parse_duration_s
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
 EXAMPLES = {"dray support-bundle": "write dray-support-TIME.tar.gz into this directory"}
@@ -41,7 +41,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Write the file, and print its path and what it lacks."""
-    from dray.cli.support import collect_bundle
+    from dray.cli.workflows.diagnostics.support_bundle import collect_bundle
     from dray.utils.atomic_files import write_file
 
     name = time.strftime("dray-support-%Y%m%dT%H%M%SZ", time.gmtime(context.unix_s()))

@@ -12,14 +12,9 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import (
-    add_actions,
-    add_format_flag,
-    add_wait_flags,
-    parse_duration_s,
-)
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags, parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import UsageError
 
 if TYPE_CHECKING:
@@ -183,7 +178,7 @@ async def _run_sync(client: Client, args: argparse.Namespace, context: Context) 
 async def _wait_unless_detached(
     client: Client, args: argparse.Namespace, context: Context, project: str, revision: int
 ) -> ExitCode:
-    from dray.cli.wait.synced import wait_for_sync
+    from dray.cli.workflows.wait.synced import wait_for_sync
 
     if args.detach:
         return ExitCode.CONVERGED

@@ -6,12 +6,12 @@ import argparse
 import sys
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.storage.core import NodePrunePlan
+    from dray.cli.core.storage import NodePrunePlan
     from dray.client import Client
 
 
@@ -60,8 +60,8 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.storage.inventory import fetch_inventory
     from dray.cli.views.storage import DiskUsageView
+    from dray.cli.workflows.storage.inventory import fetch_inventory
 
     inventory = context.call(lambda client: fetch_inventory(client, args.nodes, with_sizes=True))
     context.print_result(DiskUsageView(inventory.storage_by_node))
@@ -72,12 +72,12 @@ def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     """List what would be removed, ask for confirmation, and remove exactly that."""
-    from dray.cli.console.confirm import ask_yes_no
-    from dray.cli.storage.cleanup import execute_prune_plans, fetch_needed_images
-    from dray.cli.storage.core import plan_prune
-    from dray.cli.storage.inventory import fetch_inventory
+    from dray.cli.core.storage import plan_prune
+    from dray.cli.terminal.confirm import ask_yes_no
     from dray.cli.views.storage import prune_lines
     from dray.cli.views.text import format_size, pluralize
+    from dray.cli.workflows.storage.cleanup import execute_prune_plans, fetch_needed_images
+    from dray.cli.workflows.storage.inventory import fetch_inventory
 
     async def plan(client: Client) -> tuple[list[NodePrunePlan], tuple[str, ...]]:
         inventory = await fetch_inventory(client, args.nodes, with_sizes=True)

@@ -11,12 +11,12 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag, parse_duration_s
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_actions, add_format_flag, parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 
 if TYPE_CHECKING:
-    from dray.cli.access.tokens import CreatedToken
+    from dray.cli.workflows.access.tokens import CreatedToken
 
 
 EXAMPLES = {
@@ -89,7 +89,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _create_token(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.tokens import create_token, read_ca_public_key
+    from dray.cli.workflows.access.tokens import create_token, read_ca_public_key
     from dray.views import TokenKind
 
     user = getattr(args, "user", "")

@@ -6,13 +6,13 @@ import argparse
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.targets import (
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.targets import (
     add_project_flags,
     note_difference_for_scripts,
     select_listed_project,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -35,7 +35,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     project = select_listed_project(args, context)
     if not args.once and is_terminal():
-        from dray.cli.ui.core.locations import PageKind
+        from dray.cli.dashboard.core.locations import PageKind
 
         return asyncio.run(run_tui(context, project, PageKind.USE))
     context.call(lambda client: _print_usage_snapshot(client, context, project))
@@ -44,7 +44,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _print_usage_snapshot(client: Client, context: Context, project: str) -> None:
-    from dray.cli.console.top import render_top_screen
+    from dray.cli.terminal.top import render_top_screen
     from dray.cli.views.top import TopState
     from dray.utils.rich_console import EscapingConsole
     from dray.views import WatchKind

@@ -9,14 +9,14 @@ from contextlib import suppress
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.targets import add_project_flags, project_from_flags
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.settings import CliSettings
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.settings import CliSettings
+from dray.cli.base.targets import add_project_flags, project_from_flags
 
 if TYPE_CHECKING:
-    from dray.cli.ui.core.locations import PageKind
-    from dray.cli.ui.startup_screen import StartupScreen
+    from dray.cli.dashboard.core.locations import PageKind
+    from dray.cli.tui.startup_screen import StartupScreen
     from dray.views import GetClusterInfoResponse
 
 
@@ -46,7 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the TUI until the user quits."""
-    from dray.cli.ui.core.locations import PageKind
+    from dray.cli.dashboard.core.locations import PageKind
 
     if not is_terminal():
         raise UsageError("this is not a terminal", hint="`dray ps` and `dray ls` print lists")
@@ -65,9 +65,9 @@ async def run_tui(context: Context, project: str, kind: PageKind) -> ExitCode:
     Raises:
         DrayError: The cluster cannot be reached, or refuses.
     """
-    from dray.cli.connection import open_client
-    from dray.cli.ui.core.cluster import ClusterState
-    from dray.cli.ui.following import follow_cluster
+    from dray.cli.base.connection import open_client
+    from dray.cli.dashboard.cluster_watch import follow_cluster
+    from dray.cli.dashboard.core.cluster import ClusterState
 
     settings, cluster, has_snapshot = context.settings, ClusterState(), asyncio.Event()
 
@@ -80,13 +80,13 @@ async def run_tui(context: Context, project: str, kind: PageKind) -> ExitCode:
         cluster_info = asyncio.create_task(client.get_cluster_info(), name="first answer")
         try:
             await asyncio.sleep(REQUEST_FLUSH_DELAY_S)
-            from dray.cli.ui.core.session import Session  # overlaps the cluster's response
-            from dray.cli.ui.startup_screen import StartupScreen
+            from dray.cli.tui.core.session import Session  # overlaps the cluster's response
+            from dray.cli.tui.startup_screen import StartupScreen
 
             session = Session(project, kind, cluster)
             with StartupScreen(session, is_color=settings.is_color) as startup_screen:
                 await _draw_while_importing_textual(startup_screen, has_snapshot, cluster_info)
-                from dray.cli.ui.app import ClusterApp
+                from dray.cli.tui.app import ClusterApp
 
                 await ClusterApp(
                     session,
@@ -119,7 +119,7 @@ async def _draw_while_importing_textual(
     with suppress(TimeoutError):  # the import would slow the first picture down
         async with asyncio.timeout(FIRST_SNAPSHOT_TIMEOUT_S):
             await has_snapshot.wait()
-    importing = asyncio.create_task(asyncio.to_thread(import_module, "dray.cli.ui.app"))
+    importing = asyncio.create_task(asyncio.to_thread(import_module, "dray.cli.tui.app"))
     waiting: set[asyncio.Task[Any]] = {importing, cluster_info}
     while waiting:
         startup_screen.draw()

@@ -12,8 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from dray.cli.attached.flags import add_attach_flags, check_attach_flags
-from dray.cli.command_line.arguments import (
+from dray.cli.base.arguments import (
     WAIT_TIMEOUT_S_MAX,
     add_compose_flags,
     add_format_flag,
@@ -23,12 +22,13 @@ from dray.cli.command_line.arguments import (
     read_stop_grace_s,
     select_files,
 )
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.workflows.foreground.flags import add_attach_flags, check_attach_flags
 from dray.errors import FailedPrecondition, InvalidCompose
 
 if TYPE_CHECKING:
-    from dray.cli.watching.core import WatchRule
+    from dray.cli.workflows.file_sync.core import WatchRule
     from dray.client import Client
     from dray.deploy.deployment import Deployment
     from dray.model import ProjectSpec
@@ -128,7 +128,7 @@ def run(args: argparse.Namespace, context: Context) -> int:
         args.timeout = args.wait_timeout or WAIT_TIMEOUT_S_MAX
     if not args.watch:
         return _deploy(args, context)
-    from dray.cli.watching.loop import watch_files
+    from dray.cli.workflows.file_sync.loop import watch_files
 
     if args.dry_run or args.detach:
         raise UsageError("--watch cannot be combined with --dry-run or --detach")
@@ -156,7 +156,7 @@ def _load_watch_rules(
 ) -> tuple[str, tuple[WatchRule, ...]]:
     """Return the project's name and its watch rules."""
     from dray.access.secret_sources import SecretSources
-    from dray.cli.watching.core import parse_watch_rules
+    from dray.cli.workflows.file_sync.core import parse_watch_rules
     from dray.compose import Rejected, load
     from dray.compose.types import SecretScope
     from dray.deploy.files import build_load_request
@@ -219,8 +219,8 @@ def _deploy(args: argparse.Namespace, context: Context) -> int:
 
 def _add_restart_files(deployment: Deployment) -> None:
     """Add the files that `sync+restart` rules have containers start with."""
-    from dray.cli.watching.core import parse_watch_rules
-    from dray.cli.watching.restart_files import with_sync_restart_files
+    from dray.cli.workflows.file_sync.core import parse_watch_rules
+    from dray.cli.workflows.file_sync.restart_files import with_sync_restart_files
 
     loaded = deployment.loaded
     rules = parse_watch_rules(loaded.config)
@@ -230,7 +230,7 @@ def _add_restart_files(deployment: Deployment) -> None:
 
 def _confirm_source_change(args: argparse.Namespace, context: Context, change: str) -> bool:
     """Return whether to replace a project that came from other files; only a terminal is asked."""
-    from dray.cli.console.confirm import ask_yes_no
+    from dray.cli.terminal.confirm import ask_yes_no
 
     context.warn(f"warning: {change}")
     is_terminal = sys.stdin is not None and sys.stdin.isatty() and context.err.isatty()
@@ -239,19 +239,19 @@ def _confirm_source_change(args: argparse.Namespace, context: Context, change: s
 
 async def _apply(args: argparse.Namespace, context: Context, deployment: Deployment) -> int:
     """Apply a project, or a part of it, and wait for it."""
-    from dray.cli.connection import open_client
-    from dray.cli.wait.hooks import HookWatch
+    from dray.cli.base.connection import open_client
+    from dray.cli.workflows.wait.hooks import HookWatch
 
     project = deployment.loaded.project
     async with open_client(context) as client:
         needs_proxies = False
         if any(service.dray.ingress for service in project.services):
-            from dray.cli import ingress_on_demand
+            from dray.cli.workflows.ingress import on_demand
 
-            needs_proxies = await ingress_on_demand.is_awaiting_host_name(client)
+            needs_proxies = await on_demand.is_awaiting_host_name(client)
         foreground = None
         if args.is_attached:
-            from dray.cli.attached.foreground import Foreground
+            from dray.cli.workflows.foreground.session import Foreground
 
             foreground = Foreground(client, context, args, deployment.loaded)
         rerun = await foreground.prepare() if foreground else ()
@@ -261,11 +261,11 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
         reply = await deployment.apply(client, expects_proxies=needs_proxies, rerun=rerun)
         # Imported only now, so that the deployment does not wait for the reporting code.
         from dray.cli.views.changes import ChangesView, change_lines
-        from dray.cli.wait.converged import report_changes_and_wait
+        from dray.cli.workflows.wait.converged import report_changes_and_wait
 
         if args.dry_run:
             return _print_dry_run_plan(context, project, reply)
-        proxies = await ingress_on_demand.start_proxies(client, context) if needs_proxies else None
+        proxies = await on_demand.start_proxies(client, context) if needs_proxies else None
         await deployment.note_exited_containers(client, reply.services)
         if foreground:
             context.err.writelines(
@@ -291,13 +291,11 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
             await _wait_for_orphans(client, context, project.name, reply, args.timeout)
         await deployment.warn_if_unprotected(client, wait=not args.detach)
         if proxies is not None and not args.detach:
-            status = await ingress_on_demand.wait_for_proxies(
-                client, context, proxies, args.timeout
-            )
+            status = await on_demand.wait_for_proxies(client, context, proxies, args.timeout)
         if status is ExitCode.CONVERGED:
             _print_urls(context, project)
             if not args.detach and any(service.dray.ingress for service in project.services):
-                from dray.cli.port_probes import warn_of_closed_ports
+                from dray.cli.workflows.ingress.port_probes import warn_of_closed_ports
 
                 await warn_of_closed_ports(client, context, project)
         return status
@@ -316,7 +314,7 @@ async def _wait_for_orphans(
     """Wait until the containers of removed services are gone, or warn that they are not."""
     import asyncio
 
-    from dray.cli.console.status_line import StatusLine
+    from dray.cli.terminal.status_line import StatusLine
     from dray.deploy.removed import wait_until_tasks_gone
     from dray.views import ChangeKind
 

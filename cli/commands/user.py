@@ -11,13 +11,13 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import AlreadyExists, InvalidRequest, NotFound, RevisionConflict
 
 if TYPE_CHECKING:
-    from dray.cli.access.tokens import CreatedToken
+    from dray.cli.workflows.access.tokens import CreatedToken
     from dray.client import Client
     from dray.model import ContainerLimits
     from dray.views import Quota, User
@@ -163,9 +163,9 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _add_user(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.access.tokens import create_token, read_ca_public_key
     from dray.cli.views.access import describe_permissions
     from dray.cli.views.text import format_age
+    from dray.cli.workflows.access.tokens import create_token, read_ca_public_key
     from dray.client import Write
     from dray.views import Role, TokenKind, User
 

@@ -10,9 +10,9 @@ import argparse
 from typing import TYPE_CHECKING, Final
 
 from dray import __version__
-from dray.cli.command_line.arguments import add_format_flag, parse_duration_s
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag, parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import DrayError, Unavailable
 
 if TYPE_CHECKING:

@@ -9,10 +9,10 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag
-from dray.cli.console.confirm import require_confirmation
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.terminal.confirm import require_confirmation
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, Unavailable
 
 if TYPE_CHECKING:
@@ -171,19 +171,19 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     confirm = partial(require_confirmation, args, context)
     if args.action == "failover":
-        from dray.cli.storage.replicas import recover_volume
+        from dray.cli.workflows.storage.replicas import recover_volume
 
         return asyncio.run(recover_volume(args, context, confirm))
     if args.action == "cancel":
-        from dray.cli.storage.operations import cancel_operation
+        from dray.cli.workflows.storage.operations import cancel_operation
 
         return asyncio.run(cancel_operation(args.volume, context))
     if args.action == "fork":
-        from dray.cli.storage.snapshots import fork_volume
+        from dray.cli.workflows.storage.snapshots import fork_volume
 
         return asyncio.run(fork_volume(args, context, confirm))
     if args.action in ("list-backups", "verify") or not getattr(args, "file", True):
-        from dray.cli.storage.target_backups import run_backup_action
+        from dray.cli.workflows.storage.target_backups import run_backup_action
 
         return asyncio.run(run_backup_action(args, context, confirm))
     if any(getattr(args, name, None) for name in _BACKUP_TARGET_OPTIONS):
@@ -203,16 +203,16 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import open_client
-    from dray.cli.storage.core import list_node_volumes
-    from dray.cli.storage.inventory import (
+    from dray.cli.base.connection import open_client
+    from dray.cli.core.storage import list_node_volumes
+    from dray.cli.views.backups import list_protection_warnings
+    from dray.cli.views.replicas import UNKNOWN_AGES_WARNING
+    from dray.cli.views.storage import VolumesView
+    from dray.cli.workflows.storage.inventory import (
         fetch_inventory,
         fetch_protected_volumes,
         fetch_replicated_volumes,
     )
-    from dray.cli.views.backups import list_protection_warnings
-    from dray.cli.views.replicas import UNKNOWN_AGES_WARNING
-    from dray.cli.views.storage import VolumesView
 
     project = args.project_name or ""
     async with open_client(context) as client:
@@ -261,9 +261,9 @@ async def _find_volumes(
         UsageError: One does not exist, or is on several nodes of which none is named.
         Unavailable: One is on none of the nodes that respond, and others do not.
     """
-    from dray.cli.storage.core import find_volumes_by_name
-    from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.storage.replicas import select_volume_copies
+    from dray.cli.core.storage import find_volumes_by_name
+    from dray.cli.workflows.storage.inventory import fetch_inventory
+    from dray.cli.workflows.storage.replicas import select_volume_copies
 
     known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
     volumes = []
@@ -322,8 +322,8 @@ async def _find_one_volume(
 
 
 async def _copy_volume_files(args: argparse.Namespace, context: Context) -> ExitCode:
+    from dray.cli.base.connection import open_client
     from dray.cli.commands.cp import copy_and_report, parse_source_and_target
-    from dray.cli.connection import open_client
     from dray.views import CopyOptions, TaskTarget
 
     example = "dray volume cp ./file shop/data:/, or dray volume cp shop/data:/file ."
@@ -341,9 +341,9 @@ async def _copy_volume_files(args: argparse.Namespace, context: Context) -> Exit
 async def _back_up_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     import asyncio
 
-    from dray.cli.connection import open_client
-    from dray.cli.storage.volume_copies import back_up_volume
+    from dray.cli.base.connection import open_client
     from dray.cli.views.text import format_size
+    from dray.cli.workflows.storage.volume_copies import back_up_volume
 
     path = await asyncio.to_thread(_require_nonexistent_path, args.file)
     async with open_client(context) as client:
@@ -378,14 +378,14 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
     """Check the backup, save what the volume has, and only then replace it."""
     import asyncio
 
-    from dray.cli.connection import open_client
-    from dray.cli.storage.volume_copies import (
+    from dray.cli.base.connection import open_client
+    from dray.cli.views.text import format_size
+    from dray.cli.workflows.storage.volume_copies import (
         back_up_volume,
         check_node_supports_manifests,
         restore_volume,
         verify_backup_file,
     )
-    from dray.cli.views.text import format_size
 
     path = Path(args.file)
     backup = await asyncio.to_thread(verify_backup_file, path)
@@ -417,12 +417,12 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
 
 
 async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import open_client, print_warnings
-    from dray.cli.console.transfer import TransferDisplay
-    from dray.cli.storage.core import find_companion_volumes, volume_display_name
-    from dray.cli.storage.inventory import fetch_inventory
-    from dray.cli.storage.operations import note_if_interrupted
-    from dray.cli.storage.replicas import find_replicated_volume, move_replicated_volume
+    from dray.cli.base.connection import open_client, print_warnings
+    from dray.cli.core.storage import find_companion_volumes, volume_display_name
+    from dray.cli.terminal.transfer_progress import TransferDisplay
+    from dray.cli.workflows.storage.inventory import fetch_inventory
+    from dray.cli.workflows.storage.operations import note_if_interrupted
+    from dray.cli.workflows.storage.replicas import find_replicated_volume, move_replicated_volume
 
     async with open_client(context) as client:
         if replicated := await find_replicated_volume(client, args.volume):
@@ -450,8 +450,8 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.connection import open_client
-    from dray.cli.storage.core import volume_display_name
+    from dray.cli.base.connection import open_client
+    from dray.cli.core.storage import volume_display_name
     from dray.cli.views.storage import removal_line
     from dray.views import StorageRemoval
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.targets import add_project_flags, parse_services
-from dray.cli.context import Context
+from dray.cli.base.context import Context
+from dray.cli.base.targets import add_project_flags, parse_services
 from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:
@@ -49,8 +49,8 @@ def run(args: argparse.Namespace, context: Context) -> int:
 
 async def _wait_for_exits(client: Client, context: Context, project: str, names: list[str]) -> int:
     """Wait for one exit of each replica that runs or is about to."""
-    from dray.cli.lifecycle import fetch_services, select_services
-    from dray.cli.wait.exited import ExitPoller, fetch_tasks
+    from dray.cli.workflows.services.selection import fetch_services, select_services
+    from dray.cli.workflows.wait.exited import ExitPoller, fetch_tasks
     from dray.deploy.rollout.exits import STOPPED_EXIT_CODE, ExitTracker, find_exit, has_ended
 
     services = select_services(project, await fetch_services(client, project), names)
@@ -89,7 +89,7 @@ async def _wait_for_exits(client: Client, context: Context, project: str, names:
 
 def _select_revision(service: Service) -> int:
     """Return the newest revision; refuse it if it failed, since its result would be an old one."""
-    from dray.cli.wait.exited import FAILED_ROLLOUT_STATES
+    from dray.cli.workflows.wait.exited import FAILED_ROLLOUT_STATES
 
     record, rollout = service.record, service.rollout
     is_newest = rollout is not None and rollout.to_revision == record.revision

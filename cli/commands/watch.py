@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_compose_flags
-from dray.cli.context import Context
+from dray.cli.base.arguments import add_compose_flags
+from dray.cli.base.context import Context
 
 EXAMPLES = {"dray watch web": "deploy web, then sync or rebuild it when its files change"}
 

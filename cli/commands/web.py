@@ -12,14 +12,9 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dray.cli.command_line.arguments import (
-    add_actions,
-    add_format_flag,
-    add_wait_flags,
-    parse_duration_s,
-)
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag, add_wait_flags, parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.errors import DeployTimedOut
 
 if TYPE_CHECKING:

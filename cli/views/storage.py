@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.storage.core import (
+from dray.cli.core.storage import (
     UNTAGGED_NAME,
     NodePrunePlan,
     NodeVolume,

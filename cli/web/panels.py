@@ -9,27 +9,21 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Final, TypeAlias
 
-from dray.cli.compose.deployed import fetch_deployed_spec
-from dray.cli.storage.core import NodeVolume, group_images_by_tag, list_node_volumes
-from dray.cli.storage.inventory import (
-    fetch_inventory,
-    fetch_protected_volumes,
-    fetch_replicated_volumes,
-)
-from dray.cli.ui.core.cluster import ClusterObjects
-from dray.cli.ui.core.details import describe_node
-from dray.cli.ui.core.graphs import METRICS, GraphPage
-from dray.cli.ui.core.lists import (
+from dray.cli.core.storage import NodeVolume, group_images_by_tag, list_node_volumes
+from dray.cli.dashboard.core.cluster import ClusterObjects
+from dray.cli.dashboard.core.details import describe_node
+from dray.cli.dashboard.core.graphs import METRICS, GraphPage
+from dray.cli.dashboard.core.lists import (
     COLUMNS_BY_PAGE,
     image_entries,
     page_entries,
     summarize_service_state,
     task_matches_page,
 )
-from dray.cli.ui.core.locations import PageKind, PageLocation
-from dray.cli.ui.core.spans import Tone
-from dray.cli.ui.core.usage import current_usage, node_key, service_key
-from dray.cli.ui.sources import PageDataSources, load_graphs, load_table
+from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.dashboard.core.spans import Tone
+from dray.cli.dashboard.core.usage import current_usage, node_key, service_key
+from dray.cli.dashboard.sources import PageDataSources, load_graphs, load_table
 from dray.cli.views.backups import BackupsView, list_protection_warnings
 from dray.cli.views.details import ExplainView
 from dray.cli.views.ingress import IngressView
@@ -43,6 +37,12 @@ from dray.cli.views.storage import VolumesView
 from dray.cli.web.listings import ROWS_MAX, list_objects, list_table
 from dray.cli.web.parameters import Selection
 from dray.cli.web.rendering import draw_chart
+from dray.cli.workflows.compose.deployed import fetch_deployed_spec
+from dray.cli.workflows.storage.inventory import (
+    fetch_inventory,
+    fetch_protected_volumes,
+    fetch_replicated_volumes,
+)
 from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
 from dray.compose.export import export_project, hide_sensitive_values
 from dray.errors import DrayError, NotFound, Unavailable

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.ui.core.changes import (
+from dray.cli.dashboard.core.changes import (
     ClusterChange,
     PromoteService,
     RestartServices,
@@ -18,7 +18,7 @@ from dray.cli.ui.core.changes import (
     StartServices,
     StopService,
 )
-from dray.cli.ui.core.effects import SHELL_COMMAND
+from dray.cli.dashboard.core.shell import SHELL_COMMAND
 from dray.cli.web.volume_actions import BackUpVolume, RestoreVolume, VolumeAction
 from dray.errors import InvalidRequest, NotFound
 from dray.model import Availability, ServiceKey

@@ -17,8 +17,8 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, PlainTextResponse, Response, StreamingResponse
 from starlette.routing import BaseRoute, Route, WebSocketRoute
 
-from dray.cli.ui.apply_changes import apply_change, preview_change
-from dray.cli.ui.core.changes import StartServices
+from dray.cli.dashboard.apply_changes import apply_change, preview_change
+from dray.cli.dashboard.core.changes import StartServices
 from dray.cli.web.caller import get_caller
 from dray.cli.web.panels import LOADER_BY_PANEL
 from dray.cli.web.parameters import parse_change, parse_selection

@@ -12,11 +12,11 @@ from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.routing import BaseRoute
 
-from dray.cli.connection import open_client
-from dray.cli.context import Context
-from dray.cli.ui.core.cluster import ClusterState
-from dray.cli.ui.following import follow_cluster
-from dray.cli.ui.sources import PageDataSources
+from dray.cli.base.connection import open_client
+from dray.cli.base.context import Context
+from dray.cli.dashboard.cluster_watch import follow_cluster
+from dray.cli.dashboard.core.cluster import ClusterState
+from dray.cli.dashboard.sources import PageDataSources
 from dray.cli.web.caller import Caller
 from dray.cli.web.guard import Gate, Guard, Tokens
 from dray.cli.web.local_gate import LocalGate

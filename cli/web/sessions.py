@@ -13,9 +13,9 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from dray.cli.ui.core.cluster import ClusterState
-from dray.cli.ui.following import follow_cluster
-from dray.cli.ui.sources import PageDataSources
+from dray.cli.dashboard.cluster_watch import follow_cluster
+from dray.cli.dashboard.core.cluster import ClusterState
+from dray.cli.dashboard.sources import PageDataSources
 from dray.cli.web.caller import Caller
 from dray.cli.web.guard import Refusal
 from dray.client import Client

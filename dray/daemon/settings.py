@@ -10,7 +10,7 @@ and what is allowed; all that is wrong is reported at once.
 
 pydantic-settings checks types and bounds. Its own sources are not used: they cannot say where a bad
 value came from, read the environment whenever the class is constructed, and expect lists as JSON.
-The CLI has separate settings (`dray.cli.settings`), without pydantic.
+The CLI has separate settings (`dray.cli.base.settings`), without pydantic.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Defines `Store`, the interface to the cluster's key-value store, and its value types.
 
-`etcd/` and `tests/fakes/store.py` implement it; both pass the tests in `tests/contract/store`.
-Callers may rely only on these guarantees of etcd's v3 API:
+`etcd/` and `tests/support/fakes/store.py` implement it; both pass the tests in
+`tests/contract/store`. Callers may rely only on these guarantees of etcd's v3 API:
 
 - One total order. Every commit that changes something gets the next revision; readers never see a
   partial revision.

@@ -19,10 +19,10 @@ from typing import Any, Final
 from tests.compatibility import reading, surface, volumes
 from tests.compatibility.shop import SHOP
 from tests.e2e.cluster import Cluster, cluster_on
-from tests.git_remotes import PASSWORD, GitRemote
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
 from tests.lab.releases import CHECKOUT
+from tests.support.servers.git import PASSWORD, GitRemote
 
 # For the records of jobs, routes, autoscaling and bind mounts.
 _EXTRAS: Final = f"""
@@ -43,7 +43,7 @@ services:
 """
 _GIT_SERVER: Final = """
 import pathlib, signal, sys
-from tests.git_remotes import serve_https
+from tests.support.servers.git import serve_https
 root = pathlib.Path(sys.argv[1])
 with serve_https(root) as (url, certificate):
     (root / "ca.pem").write_text(certificate)

@@ -15,11 +15,12 @@ import importlib
 import inspect
 import pkgutil
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 from typing import Any, Final
 
 import dray
-from dray.cli import app
-from dray.cli.command_line.tree import NEW_SPELLING_BY_OLD, VERBS
+from dray.cli.parser.builder import build_verb_parser
+from dray.cli.parser.tree import NEW_SPELLING_BY_OLD, VERBS
 from dray.node.settings import NodeSettings
 from dray.scheduler.settings import SchedulerSettings
 
@@ -86,7 +87,7 @@ def command_line() -> Described:
     """Return every verb with its flags and arguments, and the settings of the daemons."""
     found: Described = {}
     for verb in VERBS:
-        parser = app._build_full_parser(verb)
+        parser = build_verb_parser(verb)
         found[verb] = _arguments(parser)
         choices = {} if parser.actions is None else parser.actions.choices
         for action, inner in choices.items():
@@ -183,3 +184,6 @@ class _Call:
                 self.named[name] = word != name
                 if is_by_place:
                     self.by_place.append(name)
+
+
+RELEASES: Final = sorted(Path(__file__).parent.glob("format_*"))

@@ -6,10 +6,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests import guard, machine
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab.etcd import EtcdCluster
 from tests.lab.fixtures import kept_lab, pid_of
+from tests.support.plugins import guard, host_resources
 
 
 @pytest.fixture(scope="session")
@@ -24,7 +24,7 @@ def _kept_cluster(
         cluster_on(lab, etcd, lab.hosts[:1], lab.hosts) as cluster,
     ):
 
-        def is_on_hosts(thing: machine.Thing) -> bool:
+        def is_on_hosts(thing: host_resources.Thing) -> bool:
             """Return whether it is a daemon, or what one has started; containers are watched."""
             return pid_of(thing) in lab.cgroups.processes()
 

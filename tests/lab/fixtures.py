@@ -17,12 +17,12 @@ from typing import Protocol
 
 import pytest
 
-from tests import guard, machine
 from tests.lab.etcd import EtcdCluster
 from tests.lab.host import Host
 from tests.lab.images import ALL, Image
 from tests.lab.lab import Lab
 from tests.lab.registry import Registry
+from tests.support.plugins import guard, host_resources
 
 LAB_HOSTS = 3
 
@@ -71,7 +71,7 @@ def lab_factory() -> Iterator[LabFactory]:
         yield make
 
 
-def pid_of(thing: machine.Thing) -> int:
+def pid_of(thing: host_resources.Thing) -> int:
     """Return the id of a process that the guard has found, 0 for other things."""
     return int(thing.identity.partition(":")[0]) if thing.kind == "process" else 0
 
@@ -93,7 +93,7 @@ def kept_lab(
     with Lab.up(hosts, forward_drop=forward_drop, releases=releases, engines=engines) as lab:
         sockets = {str(host.docker_socket) for host in lab.hosts}
 
-        def is_lab(thing: machine.Thing) -> bool:
+        def is_lab(thing: host_resources.Thing) -> bool:
             return pid_of(thing) in lab.own_processes()
 
         watch.sockets |= sockets
@@ -111,7 +111,7 @@ def kept_etcd(config: pytest.Config, size: int, directory: Path) -> Iterator[Etc
     watch = config.stash[guard.GUARD_KEY]
     with EtcdCluster(size, directory) as cluster:
 
-        def is_etcd(thing: machine.Thing) -> bool:
+        def is_etcd(thing: host_resources.Thing) -> bool:
             return pid_of(thing) in cluster.own_processes()
 
         watch.exempt.append(is_etcd)

@@ -31,8 +31,8 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.tables import StoreTables, decode_change
 from dray.scheduler.store.interface import Change, Committed, Delete, Operation, Put, Txn
 from dray.views import ChangeKind
-from tests.builders import CLUSTER_ID, a_port, a_service, an_id
-from tests.fakes.store import MemoryData
+from tests.support.builders import CLUSTER_ID, a_port, a_service, an_id
+from tests.support.fakes.store import MemoryData
 
 NAMES = ("api", "db", "web")
 PROJECTS = ("one", "two")

@@ -25,7 +25,7 @@ from dray.scheduler.store.core.keys import LEADER_KEY, assignment_key, volume_ke
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import TXN_BYTES_MAX, Compare, CompareField
-from tests.builders import a_snapshot, a_task, node_id, task_id
+from tests.support.builders import a_snapshot, a_task, node_id, task_id
 
 EPOCH = Epoch(1, 9)
 FENCE = Compare(LEADER_KEY, CompareField.CREATE_REVISION, StoreRevision(9))

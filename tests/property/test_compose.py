@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from dray.compose import LoadRequest, Rejected
 from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.compose.parse.interpolate import InterpolationError, substitute_variables
-from tests.compose_cases.files import MemoryFiles, canonical_of, canonicalise, config_of
+from tests.support.compose_cases.files import MemoryFiles, canonical_of, canonicalise, config_of
 
 _NAMES = st.from_regex(r"[a-z][a-z0-9_-]{0,8}", fullmatch=True)
 _TEXTS = st.text(st.characters(codec="utf-8", exclude_categories=["Cs", "Cc"]), max_size=12)

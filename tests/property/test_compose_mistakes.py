@@ -8,8 +8,8 @@ from typing import Final
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from tests.compose_cases.files import problems_of
-from tests.compose_cases.mistakes import MISTAKES
+from tests.support.compose_cases.files import problems_of
+from tests.support.compose_cases.mistakes import MISTAKES
 
 _START: Final = "services:\n  web:\n"
 # Without a path it is about the YAML itself, which ends loading at once.

@@ -8,87 +8,13 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from dray.compose.schema.support import KEY_SUPPORT_TABLE
-from tests.compose_views import a_config, project_of
+from tests.property.compose_strategies import SERVICE, SERVICES, TEXT, TOP
+from tests.support.compose_configs import a_config, project_of
 
-_TEXT: Final = st.text("abcz09._-", min_size=1, max_size=8)
-_MAP: Final = st.dictionaries(_TEXT, _TEXT, max_size=3)
-_LIST: Final = st.lists(_TEXT, max_size=3)
 _ANY: Final = st.recursive(
-    st.none() | st.booleans() | st.integers(-5, 70_000) | st.floats(allow_nan=False) | _TEXT,
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(_TEXT, inner, max_size=3),
+    st.none() | st.booleans() | st.integers(-5, 70_000) | st.floats(allow_nan=False) | TEXT,
+    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXT, inner, max_size=3),
     max_leaves=8,
-)
-_DURATION: Final = st.sampled_from(["0s", "10s", "1m30s", "250ms"])
-_SIZE: Final = st.integers(0, 2**40).map(str)
-_SERVICE: Final[dict[str, st.SearchStrategy[Any]]] = {
-    "command": st.none() | _LIST,
-    "environment": st.dictionaries(_TEXT, st.none() | _TEXT, max_size=3),
-    "labels": _MAP,
-    "user": _TEXT,
-    "privileged": st.booleans(),
-    "cap_add": _LIST,
-    "restart": st.sampled_from(["no", "always", "on-failure:3", "unless-stopped"]),
-    "mem_limit": _SIZE,
-    "cpus": st.sampled_from([0.25, 1, "1.5"]),
-    "stop_grace_period": _DURATION,
-    "container_name": _TEXT,
-    "expose": _LIST,
-    "init": st.booleans(),
-    "tmpfs": st.lists(_TEXT.map("/{}".format), max_size=2),
-    "healthcheck": st.fixed_dictionaries(
-        {"test": _LIST.map(lambda rest: ["CMD", *rest])},
-        optional={"interval": _DURATION, "retries": st.integers(0, 9)},
-    ),
-    "ports": st.lists(
-        st.fixed_dictionaries(
-            {"target": st.integers(1, 65_535), "mode": st.sampled_from(["ingress", "host"])},
-            optional={"published": st.integers(1, 65_535).map(str), "host_ip": _TEXT},
-        ),
-        max_size=3,
-    ),
-    "volumes": st.lists(
-        st.fixed_dictionaries(
-            {
-                "type": st.sampled_from(["volume", "bind", "tmpfs", "image", "npipe", "cluster"]),
-                "target": _TEXT.map("/{}".format),
-            },
-            optional={"source": _TEXT, "read_only": st.booleans(), "bind": st.just({})},
-        ),
-        max_size=3,
-    ),
-    "networks": st.dictionaries(
-        st.sampled_from(["default", "back"]), st.none() | st.just({"aliases": ["a"]}), max_size=2
-    ),
-    "deploy": st.fixed_dictionaries(
-        {},
-        optional={
-            "mode": st.sampled_from(["replicated", "global", "replicated-job", "global-job"]),
-            "replicas": st.integers(0, 5),
-            "labels": _MAP,
-            "update_config": st.fixed_dictionaries({}, optional={"delay": _DURATION}),
-            "placement": st.fixed_dictionaries(
-                {}, optional={"constraints": st.just(["node.role == worker"])}
-            ),
-        },
-    ),
-    "x-dray": st.fixed_dictionaries(
-        {},
-        optional={
-            "priority": st.integers(-2000, 2000),
-            "singleton": st.booleans(),
-            "disk": _SIZE,
-            "affinity": _LIST,
-            "policy": st.sampled_from(["binpack", "spread", "pack"]),
-        },
-    ),
-}
-SERVICES: Final = st.fixed_dictionaries({}, optional=_SERVICE)
-TOP: Final = st.fixed_dictionaries(
-    {},
-    optional={
-        "volumes": st.dictionaries(_TEXT, st.just({"driver": "local"}), max_size=2),
-        "configs": st.dictionaries(_TEXT, st.just({"file": "/a"}), max_size=2),
-    },
 )
 
 
@@ -128,7 +54,7 @@ def test_an_unknown_key_is_always_refused(service: dict[str, Any], data: st.Data
     web = config["services"]["web"]
     places = [config, web, *(web[key] for key in ("deploy", "healthcheck", "x-dray") if key in web)]
     place = data.draw(st.sampled_from(places))
-    place["no_such_key"] = data.draw(_TEXT)
+    place["no_such_key"] = data.draw(TEXT)
     result = project_of(config)
     told = [*result.unsupported_keys, *result.deploy_errors, *result.load_errors]
     assert any(each.path.endswith("no_such_key") for each in told)
@@ -145,7 +71,7 @@ def test_without_refused_keys_nothing_is_refused(service: dict[str, Any]) -> Non
     assert {each.path for each in strict.unsupported_keys} <= left_out
 
 
-@given(st.dictionaries(st.sampled_from([*_SERVICE, "gpus", "secrets", "build"]), _ANY))
+@given(st.dictionaries(st.sampled_from([*SERVICE, "gpus", "secrets", "build"]), _ANY))
 def test_no_value_breaks_the_conversion(service: dict[str, Any]) -> None:
     """Values of any shape end in findings, never in an exception."""
     result = project_of(a_config(service))

@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 from dray.compose.schema.json_schema import compose_schema
-from tests.compose_views import project_of
-from tests.json_schema import violations
+from tests.support.compose_configs import project_of
+from tests.support.json_schema import violations
 
 CORPUS: Final = Path(__file__).parents[2].parent / "shared" / "compose"
 NEEDS_CORPUS: Final = pytest.mark.skipif(

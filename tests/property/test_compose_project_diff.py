@@ -9,8 +9,8 @@ from hypothesis import given
 
 from dray.compose.changes.diff import ServiceEffect, diff_projects
 from dray.model import RestartPolicy, ServiceSpec
-from tests.compose_views import a_config, project_of
-from tests.property.test_compose_project import SERVICES, TOP
+from tests.property.compose_strategies import SERVICES, TOP
+from tests.support.compose_configs import a_config, project_of
 
 
 @given(SERVICES, SERVICES, TOP, TOP)

@@ -13,7 +13,7 @@ from dray.scheduler.nodes.core.conditions import (
     StreamStatus,
     node_condition,
 )
-from tests.builders import a_finding
+from tests.support.builders import a_finding
 
 NOW_S = 1_000.0
 TIMES = st.floats(0.0, NOW_S)

@@ -35,7 +35,7 @@ from dray.node.dns.core.wire import (
     parse_query,
 )
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone
-from tests.dns_world import World, an_asker, an_endpoint, query_bytes, texts
+from tests.support.clusters.dns import World, an_asker, an_endpoint, query_bytes, texts
 
 LABELS = st.binary(min_size=1, max_size=20)
 NAMES = st.lists(LABELS, max_size=8).map(lambda labels: dns.name.Name([*labels, b""]))

@@ -37,7 +37,7 @@ from dray.scheduler.leader.election.core import (
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader
 from dray.scheduler.store.interface import LeaseId
-from tests.builders import CLUSTER_ID, an_id
+from tests.support.builders import CLUSTER_ID, an_id
 
 TTL_S = 5
 IDS = [SchedulerId(an_id(number)) for number in (1, 2)]

@@ -40,11 +40,10 @@ from dray.node.network.core.table.ruleset import SHARED_PLACES_MAX
 from dray.node.network.core.table.service_table import ServiceTable
 from dray.node.network.core.table.state import NftTableState, network_set_name
 from dray.node.network.linux.port_claims import PortClaims
-from tests.dns_world import HOME, WEB, World, an_asker, an_endpoint, labels_of, node_id
+from tests.support.clusters.dns import HOME, WEB, World, an_asker, an_endpoint, labels_of, node_id
+from tests.unit.node.network.balancer_rig import WrittenFirewall, task
 from tests.unit.node.network.builders import LAYOUT, VIP, task_id
 from tests.unit.node.network.nft_model import Nft
-from tests.unit.node.network.test_balancer import task
-from tests.unit.node.network.test_previous_table import WrittenFirewall
 
 NODES = (HOME, "b", "c", "d")
 SEEDS = range(24)

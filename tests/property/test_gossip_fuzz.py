@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.gossip.fuzz import ALLOCATED_MAX_BYTES, fuzz
+from benchmarks.node.gossip.fuzz import ALLOCATED_MAX_BYTES, fuzz
 
-INPUTS = 2_500  # `python -m benchmarks.gossip fuzz` gives it a million
+INPUTS = 2_500  # `python -m benchmarks.node.gossip fuzz` gives it a million
 
 
 @pytest.mark.parametrize("seed", [1, 2])

@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from dray.model import Mount, MountKind, NetworkMount, NodeCondition
 from dray.scheduler.planning.reconcile.inputs.observed import export_at
 from dray.scheduler.store.core.records import VolumePin
-from tests.builders import a_record, a_service
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_record, a_service
 
 PATH = "/srv/shop"
 MOUNTS = [

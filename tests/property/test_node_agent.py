@@ -15,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dray.node.runtime.interface import RefusalKind, Refused
-from tests.fakes.engine import Call
-from tests.node_machine import MEMORY, Machine, settle
+from tests.support.clusters.checked_node import MEMORY, Machine, settle
+from tests.support.fakes.engine import Call
 
 TASKS_MAX = 3
 SHARES = st.frozensets(st.integers(1, TASKS_MAX))

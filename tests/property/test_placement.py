@@ -42,14 +42,8 @@ from dray.scheduler.planning.placement import (
     place,
 )
 from dray.units import parse_cpus
-from tests.builders import (
-    a_group,
-    a_key,
-    a_placement_node,
-    a_service,
-    node_id,
-)
 from tests.contract.placement import oracle
+from tests.support.builders import a_group, a_key, a_placement_node, a_service, node_id
 
 HUGE = 2**63 - 1
 SERVICES = ("web", "db", "job")

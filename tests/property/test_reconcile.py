@@ -27,7 +27,9 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
     reconcile,
 )
-from tests.builders import (
+from tests.contract.reconcile.safety import check_plan
+from tests.contract.reconcile.world import Moves, World
+from tests.support.builders import (
     CountingIds,
     a_key,
     a_placement_node,
@@ -37,8 +39,6 @@ from tests.builders import (
     a_task,
     reserving,
 )
-from tests.contract.reconcile.safety import check_plan
-from tests.contract.reconcile.world import Moves, World
 
 SERVICES = ("web", "db", "job")
 NODES_MAX = 4

@@ -38,7 +38,7 @@ from dray.scheduler.store.core.codec import StoredValue, decode, decode_as, enco
 from dray.scheduler.store.core.keys import KeyKind, parse_key
 from dray.scheduler.store.interface import Item
 from dray.scheduler.store.v1 import records_pb2
-from tests.property.test_convert import values_of as model_values
+from tests.property.model_strategies import values_of as model_values
 
 IDS = st.binary(min_size=16, max_size=16).map(id_text)
 NAMES = st.sampled_from(["shop", "web", "a", "b-1", "W.x_y"])

@@ -60,10 +60,10 @@ from dray.node.runtime.interface import (
     StartResult,
     VolumeRequest,
 )
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import a_task, an_entry, task_id
-from tests.node_machine import MEMORY, Machine, settle
+from tests.support.clusters.checked_node import MEMORY, Machine, settle
+from tests.support.clusters.node_agent import a_task, an_entry, task_id
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 T = TypeVar("T")
 STEPS_MIN = 30  # of the story below; fewer would mean that they are not counted

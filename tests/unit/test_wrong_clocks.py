@@ -27,8 +27,8 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import user_key
 from dray.scheduler.store.core.records import TokenRecord
 from dray.views import JoinToken, Role, TokenKind, User
-from tests.builders import an_id
-from tests.unit.scheduler.features.ingress.test_wanted import with_routes
+from tests.support.builders import an_id
+from tests.unit.scheduler.features.ingress.builders import with_routes
 
 NOW_S = 1_700_000_000.0
 AHEAD_S = NOW_S + 70 * 86_400.0

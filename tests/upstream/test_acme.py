@@ -16,11 +16,11 @@ from dray.cluster.ingress import Acme
 from dray.scheduler.features.ingress.acme_session import AcmeSession
 from dray.scheduler.features.ingress.pem import load_private_key
 from dray.scheduler.store.core.records import IngressKey
-from tests.acme_cluster import HOST, acme_cluster
 from tests.lab import upstream
 from tests.lab.acme import HERE, acme_server
 from tests.lab.acme_proxy import acme_proxy
 from tests.lab.ports import free_port
+from tests.support.clusters.acme import HOST, acme_cluster
 
 pytestmark = pytest.mark.timeout(600)  # the first run builds Pebble
 

@@ -9,14 +9,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 from dray.cluster.ingress import IMAGE, PROXY, Acme, proxy_project
 from dray.scheduler.store.core.keys import KEY_ROOT
 from dray.scheduler.store.core.records import IngressKey
-from tests.acme_cluster import HOST, acme_cluster
 from tests.lab.acme import EAB_KEY, EAB_KEY_ID, HERE, acme_server
 from tests.lab.acme_proxy import Response, acme_proxy, problem
 from tests.lab.ports import free_port
+from tests.support.clusters.acme import HOST, acme_cluster
 
 pytestmark = pytest.mark.timeout(120)
 

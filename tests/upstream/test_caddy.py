@@ -15,7 +15,23 @@ from dray.cluster.ingress import IMAGE
 from dray.daemon.log import get_logger
 from dray.node.features.ingress import proxy as proxy_module
 from dray.node.features.ingress.core.caddy import build_caddy_config
-from tests.caddy_proxy import (
+from tests.integration.node.caddy_routes import (
+    BALANCER,
+    CLIENT,
+    REPLICA,
+    behind_balancer,
+    forwarded_values,
+    one_route,
+)
+from tests.integration.node.test_caddy import *  # noqa: F403 - collects its tests here
+from tests.integration.node.test_caddy_certificates import *  # noqa: F403
+from tests.integration.node.test_caddy_forwarding import *  # noqa: F403
+from tests.integration.node.test_caddy_isolation import *  # noqa: F403
+from tests.integration.node.test_caddy_retries import *  # noqa: F403
+from tests.lab import upstream
+from tests.lab.ports import free_port
+from tests.support.fakes.dns_upstream import Manner, an_upstream
+from tests.support.servers.caddy import (
     Replica,
     is_listening,
     listen_on_loopback,
@@ -24,22 +40,6 @@ from tests.caddy_proxy import (
     send_request,
     wait_until,
 )
-from tests.dns_upstream import Manner, an_upstream
-from tests.integration.node.test_caddy import *  # noqa: F403 - collects its tests here
-from tests.integration.node.test_caddy_certificates import *  # noqa: F403
-from tests.integration.node.test_caddy_forwarding import *  # noqa: F403
-from tests.integration.node.test_caddy_forwarding import (
-    BALANCER,
-    CLIENT,
-    REPLICA,
-    behind_balancer,
-    forwarded_values,
-)
-from tests.integration.node.test_caddy_isolation import *  # noqa: F403
-from tests.integration.node.test_caddy_retries import *  # noqa: F403
-from tests.integration.node.test_caddy_retries import one_route
-from tests.lab import upstream
-from tests.lab.ports import free_port
 
 
 @pytest.fixture

@@ -10,8 +10,8 @@ import subprocess
 
 import pytest
 
-from tests.e2e.joined import joined_cluster_on
-from tests.house.tree import TOP
+from tests.conventions.tree import TOP
+from tests.e2e.secure_cluster import joined_cluster_on
 
 LANGUAGES = ("go", "typescript")
 COMPOSE = """name: NAME

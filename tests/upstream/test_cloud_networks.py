@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.cluster import DRAY
-from tests.e2e.machines import COMMAND_LIMIT_S, TOKEN, machines
+from tests.e2e.hosts import COMMAND_LIMIT_S, TOKEN, machines
 from tests.lab import Host
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for

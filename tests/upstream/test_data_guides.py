@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from tests.e2e.cluster import DRAY, Failed
-from tests.e2e.machines import TOKEN, machines
+from tests.e2e.hosts import TOKEN, machines
 from tests.lab.images import BUSYBOX, Image
 from tests.lab.wait import wait_for
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.test_docker_api import Served, schedulers, served
+from tests.integration.cli.docker_api_server import Served, schedulers, served
 from tests.lab import upstream
-from tests.scheduler_process import Schedulers
+from tests.support.servers.scheduler import Schedulers
 
 __all__ = ["schedulers"]
 

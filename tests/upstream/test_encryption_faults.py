@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.cluster import Failed
 from tests.e2e.encryption import capture, deploy, reaches, traffic
-from tests.e2e.joined import joined_cluster_on
+from tests.e2e.secure_cluster import joined_cluster_on
 
 OCCUPY_PORTS = """
 import signal, socket

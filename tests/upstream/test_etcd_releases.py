@@ -26,10 +26,16 @@ from dray.host.store.restore import restore_backup
 from dray.host.store.settings import peer_url
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Put, Txn
-from tests.integration.store.machine import NOW_S, StoreMachine, machines
-from tests.integration.store.test_alone import asked, content, make_cluster
-from tests.integration.store.test_database import check_pages
-from tests.integration.store.test_members import join, members_of, write
+from tests.integration.store.etcd_cluster import (
+    asked,
+    check_pages,
+    content,
+    join,
+    make_cluster,
+    members_of,
+    write,
+)
+from tests.integration.store.etcd_host import NOW_S, StoreMachine, machines
 from tests.lab import releases, upstream
 from tests.lab.wait import wait_for
 

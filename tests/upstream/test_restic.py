@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from tests.lab import upstream
-from tests.restic_targets import back_up, fail, open_repository, restore, run
+from tests.support.servers.restic import back_up, fail, open_repository, restore, run
 
 PORT = 23_810  # and the next three; SeaweedFS also listens 10,000 above each
 KEYS = {"s3_access_key": "access-1", "s3_secret_key": "secret-1"}

@@ -1,13 +1,13 @@
-"""Removes hosts over real ssh, on the machines of test_ssh_setup.py. The tests run in order."""
+"""Removes hosts over real ssh, on the machines of ssh_hosts.py. The tests run in order."""
 
 from __future__ import annotations
 
-from tests.machines.cluster import LAPTOP
-from tests.machines.root import RESTORE_PYTHON
-from tests.upstream import test_ssh_setup
-from tests.upstream.test_ssh_setup import N1, N2, N3
+from tests.upstream import ssh_hosts
+from tests.upstream.ssh_hosts import N1, N2, N3
+from tests.vms.cluster import LAPTOP
+from tests.vms.root import RESTORE_PYTHON
 
-pytestmark, world = test_ssh_setup.pytestmark, test_ssh_setup.world
+pytestmark, world = ssh_hosts.MARKS, ssh_hosts.world
 
 REMAINS = (
     "ls -d /opt/dray /etc/dray* /var/lib/dray /usr/local/bin/dray /etc/systemd/system/dray* "

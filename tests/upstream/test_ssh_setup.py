@@ -7,88 +7,24 @@ without it one is built.
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import subprocess
-import sys
-from pathlib import Path
 
-import pytest
 import yaml
 
-from tests import guard, not_linux
 from tests.lab.wait import wait_for
-from tests.machines.cluster import LAPTOP, Machines, build_bundle
-from tests.machines.root import RESTORE_PYTHON
+from tests.upstream import ssh_hosts
+from tests.upstream.ssh_hosts import DRAY, N1, N2, N3, N4
+from tests.vms.cluster import LAPTOP
+from tests.vms.root import RESTORE_PYTHON
 
-pytestmark = [
-    pytest.mark.timeout(1800),
-    pytest.mark.filterwarnings("ignore:subprocess .* is still running"),  # the machines
-]
+pytestmark, world = ssh_hosts.MARKS, ssh_hosts.world
 
-DRAY = shlex.join((sys.executable, not_linux.__file__))
-N1, N2, N3, N4 = (f"root@192.0.2.{number}" for number in range(1, 5))
 INSTALLED = "ls -d /opt/dray/* /opt/.dray* /etc/dray /usr/sbin/dockerd 2>/dev/null || true"
 PASSWORD = "correct horse $1"
 # Reads the arguments of all processes of a machine until it is stopped.
 WATCH_ARGUMENTS = "while sleep 0.1; do cat /proc/[0-9]*/cmdline | grep -ao 'DRAY-1-[A-Z2-7]'; done"
-
-
-class World:
-    """The machines, and the user's computer beside them."""
-
-    def __init__(self, machines: Machines) -> None:
-        self.machines = machines
-
-    def on(self, number: int, script: str) -> str:
-        """Run a script on a machine; it must succeed."""
-        done = self.machines.all[number - 1].run(f"set -e\n{script}")
-        assert done.returncode == 0, done.stdout
-        return done.stdout.strip()
-
-    def dray(self, arguments: str, status: int = 0) -> str:
-        """Run the command, and check its exit status."""
-        print(f"\n$ dray {arguments}")
-        done = self.machines.outside(f"{DRAY} {arguments}", sys.stdout.write)
-        assert done.returncode == status, done.stdout
-        return done.stdout
-
-    def disconnect_after(self, arguments: str, number: int, marker: str) -> str:
-        """Run the command, and end the machine's ssh sessions when it has printed a marker."""
-        lines = []
-        with self.machines.start_outside(f"{DRAY} {arguments}") as process:
-            for line in process.stdout:
-                lines.append(line)
-                if marker in line:
-                    sessions = "$(pgrep -x sshd-session)"  # of this machine only
-                    self.machines.all[number - 1].run(f"kill -9 {sessions}")
-        assert process.returncode == 1, lines
-        return "".join(lines)
-
-    def list_nodes(self) -> dict[str, str]:
-        """Return the roles of the nodes that are ready."""
-        nodes = json.loads(self.dray("node ls --format json 2>/dev/null"))
-        return {node["name"]: node["role"] for node in nodes if node["condition"] == "ready"}
-
-
-@pytest.fixture(scope="module")
-def world(pytestconfig):
-    """Start four machines; the first has ufw."""
-    bundle = Path(os.environ.get("DRAY_TEST_BUNDLE") or build_bundle())
-    machines = Machines(4, "trixie", is_contained=True)
-    exempt = pytestconfig.stash[guard.GUARD_KEY].exempt
-    exempt.append(lambda _: True)  # all that the tests start runs on the machines, and ends here
-    with machines.mine():
-        try:
-            machines.up()
-            machines.provide_bundle(bundle)
-            made = World(machines)
-            made.on(1, "ufw allow ssh && ufw --force enable")
-            yield made
-        finally:
-            machines.down()
-            exempt.pop()
 
 
 def test_a_damaged_bundle_or_no_confirmation_changes_nothing(world):

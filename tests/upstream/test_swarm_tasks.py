@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.machines import machines
+from tests.e2e.hosts import machines
 from tests.lab import Lab, upstream
 from tests.lab.fixtures import LabFactory
 from tests.lab.swarm import ENGINE

@@ -11,11 +11,10 @@ from dray.errors import Unavailable
 from dray.model import ContentKind, EnvVar
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.views import SyncCredentials
-from tests.builders import a_key
-from tests.contract.sync.rig import compose, sync_rig
-from tests.contract.sync.test_git import fetch
-from tests.git_remotes import GitRemote
+from tests.contract.sync.rig import compose, fetch, sync_rig
 from tests.lab import upstream
+from tests.support.builders import a_key
+from tests.support.servers.git import GitRemote
 
 pytestmark = pytest.mark.timeout(600)  # the first test downloads the programs
 

@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.machines import machines
+from tests.e2e.hosts import machines
 from tests.lab import WEB, Host, upstream
 from tests.lab.fixtures import LabFactory
 from tests.lab.images import Image, image_archive, program_files

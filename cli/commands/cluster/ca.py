@@ -10,9 +10,9 @@ import argparse
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from dray.cli.command_line.arguments import add_actions, add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_actions, add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 
 EXAMPLES = {
     "dray cluster ca show": "see who still depends on an old CA",

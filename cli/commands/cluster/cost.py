@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 from typing import TYPE_CHECKING
 
-from dray.cli.command_line.arguments import add_format_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_format_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
 if TYPE_CHECKING:

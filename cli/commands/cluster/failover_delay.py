@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import parse_duration_s
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import parse_duration_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
 EXAMPLES = {

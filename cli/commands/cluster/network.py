@@ -10,13 +10,9 @@ import argparse
 import contextlib
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import (
-    add_actions,
-    add_format_flag,
-    add_timeout_flag,
-)
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.arguments import add_actions, add_format_flag, add_timeout_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import DeadlineExceeded, FailedPrecondition, Unavailable
 
 if TYPE_CHECKING:

@@ -6,9 +6,9 @@ import argparse
 import re
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.command_line.arguments import add_format_flag, add_wait_flags
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_format_flag, add_wait_flags
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
     from dray.client import Client
@@ -92,8 +92,8 @@ def _show_plan(args: argparse.Namespace, context: Context, goal: RebalanceGoal) 
 async def _start_rebalancing(
     args: argparse.Namespace, context: Context, goal: RebalanceGoal
 ) -> ExitCode:
-    from dray.cli.connection import open_client
-    from dray.cli.wait.rebalanced import wait_for_rebalancing
+    from dray.cli.base.connection import open_client
+    from dray.cli.workflows.wait.rebalanced import wait_for_rebalancing
 
     async with open_client(context) as client:
         reply = await client.update_rebalancing(start=goal, moves_max=args.moves)

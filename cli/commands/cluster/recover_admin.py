@@ -9,8 +9,8 @@ from __future__ import annotations
 import argparse
 import os
 
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 
 EXAMPLES = {"dray cluster recover-admin": "log in after every admin's login has expired"}
@@ -27,7 +27,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Create a token through the local etcd, and log in with it."""
     import asyncio
 
-    from dray.cli.commands.login import open_context_store, redeem_login_token
+    from dray.cli.workflows.access.login import open_context_store, redeem_login_token
 
     if os.geteuid() != 0:
         raise FailedPrecondition(

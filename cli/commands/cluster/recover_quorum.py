@@ -10,9 +10,9 @@ import argparse
 import os
 import sys
 
-from dray.cli.console.confirm import ask_yes_no
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.terminal.confirm import ask_yes_no
 from dray.errors import FailedPrecondition
 
 EXAMPLES = {"dray cluster recover-quorum": "continue with this manager as the only one"}

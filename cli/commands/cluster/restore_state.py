@@ -19,10 +19,14 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dray.addresses import is_ip
-from dray.cli.access.backup_target import add_target_flags, list_target_flags, read_target_access
-from dray.cli.access.secret_input import add_passphrase_flag, read_passphrase
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.workflows.access.backup_target import (
+    add_target_flags,
+    list_target_flags,
+    read_target_access,
+)
+from dray.cli.workflows.access.secret_input import add_passphrase_flag, read_passphrase
 from dray.errors import NotFound
 
 if TYPE_CHECKING:

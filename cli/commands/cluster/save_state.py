@@ -9,9 +9,9 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from dray.cli.access.secret_input import add_passphrase_flag, read_passphrase
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.workflows.access.secret_input import add_passphrase_flag, read_passphrase
 
 EXAMPLES = {
     "dray cluster save-state cluster.backup": "save the cluster; prompts for a passphrase",

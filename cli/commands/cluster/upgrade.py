@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import argparse
 
-from dray.cli.command_line.arguments import add_format_flag, add_ready_timeout_flag
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
+from dray.cli.base.arguments import add_format_flag, add_ready_timeout_flag
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
 
 EXAMPLES = {
     "dray cluster upgrade dray-0.2.0-linux-amd64.tar.zst": "upgrade all nodes, and follow it",
@@ -48,8 +48,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Start an upgrade or a rollback and follow it, or show the latest one."""
-    from dray.cli.upgrading.command import fetch_upgrade, run_upgrade
     from dray.cli.views.upgrades import UpgradeView
+    from dray.cli.workflows.upgrade.command import fetch_upgrade, run_upgrade
 
     if args.ssh and (args.ssh.endswith(".tar.zst") or "://" in args.ssh):
         raise UsageError(

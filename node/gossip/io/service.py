@@ -69,7 +69,7 @@ BROADCAST_TIMEOUT_S: Final = 1.0  # the longest that `wait_until_propagated` and
 POLL_INTERVAL_S: Final = 0.05
 REPLAYED_COMMANDS_MAX: Final = 4_096  # given before gossip runs
 # How long a thread of Python keeps the lock that gossip waits for: with 4 threads that burn it, a
-# fifth of the default makes gossip a quarter as late (`python -m benchmarks.gossip thread`).
+# fifth of the default makes gossip a quarter as late (`python -m benchmarks.node.gossip thread`).
 GIL_SWITCH_INTERVAL_S: Final = 0.001
 VIEW_SEQUENCE_GAP_PER_RUN: Final = 1_000_000  # from one core's views to those of the next
 

@@ -72,7 +72,7 @@ _LEASE_KEEP_ALIVE_METHOD: Final[EtcdMethod[pb.LeaseKeepAliveRequest, pb.LeaseKee
 )
 
 # Pages of a list. The first page's size is a guess; later ones aim at so many bytes, and at no more
-# keys than are decoded in a few milliseconds (3 us of processor each, benchmarks/store.py).
+# keys than are decoded in a few milliseconds (3 us of CPU each, benchmarks/scheduler/store.py).
 _FIRST_PAGE_KEYS: Final = 256
 _PAGE_KEYS_MAX: Final = 2_000
 _PAGE_TARGET_BYTES: Final = 4 * 1_048_576

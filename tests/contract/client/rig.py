@@ -63,8 +63,8 @@ from dray.scheduler.store.interface import Committed, Delete, Operation, Put, St
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, client_channel, server
 from dray.views import DataInventory, Orphan, Role, User
-from tests.builders import CLUSTER_ID, EPOCH, a_node, an_id, node_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import CLUSTER_ID, EPOCH, a_node, an_id, node_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 DEADLINE_S = 10.0
 LIMITS = ClientLimits(call_s=8.0, attempt_s=3.0, unreachable_s=1.0)

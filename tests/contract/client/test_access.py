@@ -13,60 +13,26 @@ from dray.access.authority import (
     generate_private_key,
     private_key_to_pem,
 )
-from dray.access.identity import SCHEDULER_TLS_SERVER_NAME, Identity, IdentityKind
-from dray.access.token import Token
 from dray.api.v1 import cluster_pb2
 from dray.client import Write
-from dray.clock import SystemClock
 from dray.errors import DrayError, ErrorCode, PermissionDenied, Unavailable
 from dray.model import Availability
 from dray.scheduler.access.core.permissions import RIGHTS_BY_ROLE, Right
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.events import desired_state_events
-from dray.tls import Tls, client_channel
+from dray.tls import client_channel
 from dray.views import ImageFetch, Role, TokenKind, User
-from tests.builders import a_service, node_id
+from tests.contract.client.credentials import NOW_S, joined, token_for, user
 from tests.contract.client.rig import cluster, project_of, with_nodes
-from tests.rpcs import RIGHT_BY_RPC
+from tests.support.builders import a_service, node_id
+from tests.support.rpcs import RIGHT_BY_RPC
 
-NOW_S = SystemClock().unix_s()
 METHODS = cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods
 
 
 @pytest.fixture(name="authority", scope="module")
 def _authority():
     return CertificateAuthority.new(NOW_S)
-
-
-def shown_by(authority, identity):
-    """Return what somebody shows who has a certificate of the cluster."""
-    key = generate_private_key()
-    certificate = authority.issue_certificate(key.public_key(), identity, SystemClock().unix_s())
-    return Tls(certificate, private_key_to_pem(key), authority.pem, SCHEDULER_TLS_SERVER_NAME)
-
-
-def user(authority, name):
-    """Return what a user shows."""
-    return shown_by(authority, Identity(IdentityKind.USER, name))
-
-
-async def token_for(client, authority, kind, **options):
-    """Make a token and return it."""
-    token = Token.new(authority.key.public_key())
-    reply = await client.create_token(token.derive_ca(NOW_S).pem, kind, **options)
-    assert reply.authority == authority.pem
-    assert reply.token.created_by == "root"
-    return token
-
-
-async def joined(made, token, **node):
-    """Join with a token, as soon as the scheduler knows it; return the reply and the new files."""
-    key = generate_private_key()
-    async with made.client(tls=token.create_tls_credentials(NOW_S)) as client:
-        reply = await client.join(create_csr(key), **node)
-    return reply, Tls(
-        reply.certificate, private_key_to_pem(key), reply.authorities, SCHEDULER_TLS_SERVER_NAME
-    )
 
 
 async def test_a_machine_joins_and_renews_its_certificate(authority):

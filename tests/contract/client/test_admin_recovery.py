@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from dray.access.authority import CertificateAuthority
-from dray.cli.access.saving import save_login_context
+from dray.cli.workflows.access.saved_context import save_login_context
 from dray.client.joining import join_with_token
 from dray.contexts.connection import open_connection
 from dray.contexts.renewal import renew_context_certificate
@@ -23,9 +23,9 @@ from dray.scheduler.store.core.events import event_puts
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import Role, User
-from tests.builders import CLUSTER_ID
+from tests.contract.client.credentials import NOW_S, user
 from tests.contract.client.rig import cluster
-from tests.contract.client.test_access import NOW_S, user
+from tests.support.builders import CLUSTER_ID
 
 CA = CertificateAuthority.new(NOW_S)
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 from aiosmtpd.smtp import SMTP
 
-from dray.cli import port_probes
+from dray.cli.workflows.ingress import port_probes
 from dray.errors import AlreadyExists, FailedPrecondition, InvalidRequest, NotFound
 from dray.model import AttemptState
 from dray.scheduler.features.alerts import dispatcher, loop
@@ -23,10 +23,10 @@ from dray.scheduler.features.projects.core import problems as services
 from dray.scheduler.store.core.keys import alert_target_key
 from dray.utils.backoff import Backoff
 from dray.views import AlertTarget, LogLine, LogLines, Problem
-from tests.builders import a_node, a_service, a_slot, a_task, task_id
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import FakeRelay, cluster, project_of, running
-from tests.contract.client.test_commands import typed
 from tests.contract.sync.rig import FENCE, run_in_background
+from tests.support.builders import a_node, a_service, a_slot, a_task, task_id
 
 pytestmark = pytest.mark.timeout(240)  # each message starts a process
 TIMEOUT_S = 50.0
@@ -194,10 +194,10 @@ async def test_the_doctor_fails_while_a_problem_lasts(monkeypatch):
         await made.assign({1: [task]})
         made.report(replace(failed, restarts=3, short_runs_s=(1.0,) * 3, next_attempt_unix_s=1.0))
         made.lead()
-        assert (await typed(made, "doctor"))[0] == 0
+        assert (await run_command(made, "doctor"))[0] == 0
         async with run_in_background(made.first.alerts.run(FENCE)):
             await wait_until_stored(made, bool)
-            status, out, _ = await typed(made, "doctor")
+            status, out, _ = await run_command(made, "doctor")
     assert status == 1
     assert "problem  shop/web" in out
 

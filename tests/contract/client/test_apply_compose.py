@@ -23,10 +23,10 @@ from dray.model import ProjectSpec
 from dray.scheduler.features.projects.compose import loader
 from dray.scheduler.features.projects.compose.bundle import ComposeBundle
 from dray.views import ChangeKind, ImageInfo, ProjectFile, Role, User
-from tests.builders import a_slot, a_task, an_id, node_id
+from tests.contract.client.commands import NEW_DIGEST, OLD_DIGEST, up
 from tests.contract.client.rig import PATIENT, cluster, running, with_nodes
-from tests.contract.client.test_for_tasks import shown_by
-from tests.contract.client.test_up_and_down import NEW_DIGEST, OLD_DIGEST, up
+from tests.contract.client.task_callers import shown_by
+from tests.support.builders import a_slot, a_task, an_id, node_id
 
 
 def build_files(service="{image: web}", name="shop"):

@@ -42,11 +42,11 @@ from dray.views import (
     TransferProgress,
     User,
 )
-from tests.builders import a_container, a_node, a_service, a_slot, a_task, node_id
+from tests.contract.client.deploy_keys import CA
 from tests.contract.client.rig import DEADLINE_S, FakeRelay, cluster, project_of
-from tests.contract.client.test_deploy_keys import CA
-from tests.contract.client.test_for_tasks import shown_by
+from tests.contract.client.task_callers import shown_by
 from tests.contract.sync.rig import FENCE, run_in_background
+from tests.support.builders import a_container, a_node, a_service, a_slot, a_task, node_id
 
 PASSPHRASE = "correct horse battery"
 LATEST = BackupSelection()

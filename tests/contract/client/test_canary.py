@@ -15,8 +15,8 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import CanaryVerdict, Promotion, RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import CanaryStatus, RolloutState
-from tests.builders import a_container, a_key, a_service, a_slot, a_task, an_id
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
+from tests.support.builders import a_container, a_key, a_service, a_slot, a_task, an_id
 
 ONE, TWO = ServiceRevision(1), ServiceRevision(2)
 

@@ -11,12 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.app import _module, _parser
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.settings import CliSettings, OutputFormat
 from dray.cli.commands.events import follow
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, exit_code_of
-from dray.cli.settings import CliSettings, OutputFormat
-from dray.errors import DrayError
 from dray.model import (
     AttemptReport,
     AttemptState,
@@ -40,28 +38,11 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import SlotState, Task
-from tests.builders import a_key, a_port, a_service, a_slot, a_task, node_id
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import Cluster, cluster, events, project_of, running, with_nodes
+from tests.support.builders import a_key, a_port, a_service, a_slot, a_task, node_id
 
 GLOBAL = ServiceMode(ServiceModeKind.GLOBAL)
-
-
-async def typed(made: Cluster, *words: str) -> tuple[int, str, str]:
-    """Return the exit status and both outputs of a command."""
-    out, err = io.StringIO(), io.StringIO()
-
-    def run() -> int:
-        given = _parser().parse_args(words)
-        settings = CliSettings(hosts=(made.first.address,))
-        try:
-            status: int = _module(given.verb).run(given, Context(settings, out, err))
-        except DrayError as error:
-            print(error, file=err)
-            return exit_code_of(error)
-        return status
-
-    status = await asyncio.to_thread(run)
-    return status, out.getvalue(), err.getvalue()
 
 
 @pytest.fixture
@@ -83,7 +64,7 @@ async def test_a_containers_error_cannot_control_the_terminal() -> None:
         made.report(replace(running(a_task(1)), state=AttemptState.REJECTED, reason=text))
         made.lead()
         for words in (("ps", "-p", "shop"), ("events", "-p", "shop"), ("explain", "shop/web")):
-            _, out, _ = await typed(made, *words)
+            _, out, _ = await run_command(made, *words)
             assert r"\u001b]0;title\u009b\u202e" in out, words
             assert out.replace("\n", "").isprintable()
 
@@ -102,18 +83,18 @@ async def test_stopped_services_come_back_with_their_replicas() -> None:
             found = (await client.list_services("shop")).services
             return {each.record.spec.name: each.record.spec.mode.replicas for each in found}
 
-        status, _, err = await typed(made, "stop", "-p", "shop", "-d")
+        status, _, err = await run_command(made, "stop", "-p", "shop", "-d")
         assert status == 0
         assert "agent is not changed" in err
         assert (await replicas())["web"] == 0
-        assert (await typed(made, "start", "-p", "shop", "-d"))[0] == 0
+        assert (await run_command(made, "start", "-p", "shop", "-d"))[0] == 0
         found = await replicas()
         assert (found["web"], found["spare"]) == (3, 0)
-        assert (await typed(made, "start", "shop/spare", "-d"))[0] == 0
+        assert (await run_command(made, "start", "shop/spare", "-d"))[0] == 0
         assert (await replicas())["spare"] == 1
-        status, _, err = await typed(made, "start", "shop/web", "-d")
+        status, _, err = await run_command(made, "start", "shop/web", "-d")
         assert (status, err) == (0, "dray: nothing to start\n")
-        assert "there is no service shop/nope" in (await typed(made, "stop", "shop/nope"))[2]
+        assert "there is no service shop/nope" in (await run_command(made, "stop", "shop/nope"))[2]
 
 
 async def test_a_stop_says_what_goes_on() -> None:
@@ -122,17 +103,17 @@ async def test_a_stop_says_what_goes_on() -> None:
     services = (a_service("web"), a_service("agent", mode=GLOBAL), a_service("load", mode=job))
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(*services))
-        status, _, told = await typed(made, "stop", "-p", "shop", "-d")
+        status, _, told = await run_command(made, "stop", "-p", "shop", "-d")
         assert status == ExitCode.CONVERGED
         for name in ("agent", "load"):
             assert f"`dray down shop/{name}` removes it" in told
-            assert (await typed(made, "stop", f"shop/{name}"))[0] == ExitCode.REFUSED
-            status, _, err = await typed(made, "start", f"shop/{name}")
+            assert (await run_command(made, "stop", f"shop/{name}"))[0] == ExitCode.REFUSED
+            status, _, err = await run_command(made, "start", f"shop/{name}")
             assert (status, "dray down" in err) == (ExitCode.CONVERGED, False)
         assert "`dray restart shop/load` starts it" in err
         verdict = JobVerdict(a_slot(1, "load"), ServiceRevision(1), 0, "")
         await made.write(Put(keys.job_key(verdict.slot), encode(verdict)))
-        status, _, err = await typed(made, "stop", "shop/load")
+        status, _, err = await run_command(made, "stop", "shop/load")
         assert (status, err) == (ExitCode.CONVERGED, "dray: nothing to stop\n")
 
 
@@ -150,15 +131,17 @@ async def test_a_stop_ends_what_it_names() -> None:
             found = [each.record.spec for each in (await client.list_services("shop")).services]
             return [each.name for each in found if each.dray.run and each.dray.run.stopped]
 
-        assert (await typed(made, "stop", "shop/web", "shop/dump", "-d"))[0] == ExitCode.CONVERGED
+        assert (await run_command(made, "stop", "shop/web", "shop/dump", "-d"))[
+            0
+        ] == ExitCode.CONVERGED
         found = (await client.get_service("shop", "web")).service
         assert found is not None
         assert found.record.spec.mode.replicas == 0
         assert await ending() == ["dump-run-1"]
-        told = (await typed(made, "stop", "-p", "shop", "-d"))[2]
+        told = (await run_command(made, "stop", "-p", "shop", "-d"))[2]
         assert "`dray stop shop/web-run-1` stops it" in told
-        assert (await typed(made, "stop", "shop/web-run-1"))[0] == ExitCode.CONVERGED
-        assert (await typed(made, "down", "shop/web-run-2", "-d"))[0] == ExitCode.CONVERGED
+        assert (await run_command(made, "stop", "shop/web-run-1"))[0] == ExitCode.CONVERGED
+        assert (await run_command(made, "down", "shop/web-run-2", "-d"))[0] == ExitCode.CONVERGED
         assert await ending() == ["dump-run-1", "web-run-1", "web-run-2"]
 
 
@@ -167,8 +150,8 @@ async def test_what_was_off_before_a_stop_stays_off() -> None:
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(a_service("web", replicas=2), a_service("worker")))
         await client.scale_services("shop", {"worker": 0})
-        assert (await typed(made, "stop", "-p", "shop", "-d"))[0] == ExitCode.CONVERGED
-        status, _, err = await typed(made, "start", "-p", "shop", "-d")
+        assert (await run_command(made, "stop", "-p", "shop", "-d"))[0] == ExitCode.CONVERGED
+        status, _, err = await run_command(made, "start", "-p", "shop", "-d")
         assert status == ExitCode.CONVERGED
         assert "`dray start shop/worker` starts it" in err
         found = (await client.list_services("shop")).services
@@ -183,7 +166,7 @@ async def test_a_service_goes_alone() -> None:
         await made.assign({1: [a_task(1, a_slot(1))]})
         made.report(running(a_task(1)))
         made.lead()
-        ending = asyncio.create_task(typed(made, "down", "shop/web"))
+        ending = asyncio.create_task(run_command(made, "down", "shop/web"))
         while len((await client.list_services("shop")).services) > 1:
             await asyncio.sleep(0.01)
         assert not ending.done()
@@ -191,8 +174,8 @@ async def test_a_service_goes_alone() -> None:
         status, out, err = await ending
         assert (status, out) == (0, "shop/web: removed\n")
         assert err in ("", "web: 1 container still stopping\n")
-        assert "there is no service shop/web" in (await typed(made, "down", "shop/web"))[2]
-        assert "volumes of a whole project" in (await typed(made, "down", "shop/db", "-v"))[2]
+        assert "there is no service shop/web" in (await run_command(made, "down", "shop/web"))[2]
+        assert "volumes of a whole project" in (await run_command(made, "down", "shop/db", "-v"))[2]
 
 
 async def test_a_removal_says_what_it_waits_for() -> None:
@@ -203,7 +186,7 @@ async def test_a_removal_says_what_it_waits_for() -> None:
         await made.assign({1: [a_task(1, a_slot(1)), a_task(2, a_slot(2))]})
         made.report(running(a_task(1)), running(a_task(2)))
         made.lead()
-        status, _, err = await typed(made, "down", "-p", "shop", "--timeout", "1s")
+        status, _, err = await run_command(made, "down", "-p", "shop", "--timeout", "1s")
         assert status == ExitCode.TIMED_OUT
         assert err.startswith("project shop: 2 containers still stopping\n")
 
@@ -218,16 +201,16 @@ async def test_where_ports_are_published(monkeypatch: pytest.MonkeyPatch) -> Non
     )
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(a_service("web", ports=ports)))
-        assert await typed(made, "port", "shop/web", "80") == (0, "0.0.0.0:8080\n", "")
-        assert await typed(made, "port", "shop/web", "53/udp") == (0, "[::1]:5353\n", "")
+        assert await run_command(made, "port", "shop/web", "80") == (0, "0.0.0.0:8080\n", "")
+        assert await run_command(made, "port", "shop/web", "53/udp") == (0, "[::1]:5353\n", "")
         # Each node chooses one of a range.
-        assert await typed(made, "port", "shop/web", "81") == (0, "0.0.0.0:8000-8010\n", "")
-        status, out, _ = await typed(made, "port", "shop/web")
+        assert await run_command(made, "port", "shop/web", "81") == (0, "0.0.0.0:8000-8010\n", "")
+        status, out, _ = await run_command(made, "port", "shop/web")
         assert status == 0
         assert out.startswith("80/tcp -> 0.0.0.0:8080\n53/udp -> [::1]:5353\n")
-        status, _, err = await typed(made, "port", "shop/web", "53")
+        status, _, err = await run_command(made, "port", "shop/web", "53")
         assert (status, err) == (1, "dray: port 53/tcp of web is not published\n")
-        status, out, _ = await typed(made, "explain", "shop/web")
+        status, out, _ = await run_command(made, "explain", "shop/web")
         assert "published on every node: 8080->80/tcp, [::1]:5353->53/udp" in out
 
 
@@ -260,11 +243,11 @@ async def test_events_of_a_project_of_several_files(
             (("-f", first, "--file", second), "bank"),
             (("--file", second, "-f", first), "shop"),
         ):
-            status, out, err = await typed(made, "events", *words)
+            status, out, err = await run_command(made, "events", *words)
             assert (status, err, followed) == (ExitCode.CONVERGED, "", [])
             assert [line.split()[3] for line in out.splitlines()[1:]] == [f"{project}/web"]
-        assert (await typed(made, "events", "-f"))[0] == ExitCode.CONVERGED
-        assert (await typed(made, "events", "--follow", "-f", first))[0] == ExitCode.CONVERGED
+        assert (await run_command(made, "events", "-f"))[0] == ExitCode.CONVERGED
+        assert (await run_command(made, "events", "--follow", "-f", first))[0] == ExitCode.CONVERGED
         assert followed == ["", "shop"]
 
 
@@ -294,11 +277,11 @@ async def test_names_for_the_shell(folder: Path) -> None:
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
         await client.apply_project(project_of(a_service("web")))
-        assert (await typed(made, "completion", "services"))[1] == "shop/web\n"
-        assert (await typed(made, "completion", "nodes"))[1] == "n1\nn2\n"
+        assert (await run_command(made, "completion", "services"))[1] == "shop/web\n"
+        assert (await run_command(made, "completion", "nodes"))[1] == "n1\nn2\n"
         text = "services: {api: {image: a}, db: {image: b, profiles: [all]}}\n"
         await asyncio.to_thread((folder / "compose.yaml").write_text, text)
-        assert (await typed(made, "completion", "services"))[1] == "api\ndb\n"
+        assert (await run_command(made, "completion", "services"))[1] == "api\ndb\n"
 
 
 async def cut_off(made: Cluster, **memory: object) -> None:
@@ -325,7 +308,7 @@ async def test_a_container_on_a_cut_off_node_is_not_reported_as_stopped(
         made.report(running(a_task(1)))
         await cut_off(made)
         revision = made.first.mirror.snapshot.revision
-        stopping = asyncio.create_task(typed(made, *command.split()))
+        stopping = asyncio.create_task(run_command(made, *command.split()))
         await made.first.mirror.wait_changed(revision)
         await made.assign({1: []})
         if command == "down -p shop":
@@ -350,7 +333,7 @@ async def test_a_stop_remembers_a_task_that_a_failover_left_behind(
         past = Task(task.slot, SlotState.STOPPING, task.task_id, node_id(1), observed=report)
         await cut_off(made, replaced_tasks={a_key("web"): (replace(past, is_replaced=True),)})
         for _ in range(2):
-            assert (await typed(made, "stop", "shop/web"))[0] == expected
+            assert (await run_command(made, "stop", "shop/web"))[0] == expected
 
 
 async def test_a_start_does_not_succeed_while_the_service_is_down() -> None:
@@ -361,7 +344,9 @@ async def test_a_start_does_not_succeed_while_the_service_is_down() -> None:
         await made.assign({1: [a_task(1, a_slot(1))]})
         made.report(running(a_task(1)))
         await cut_off(made)
-        assert (await typed(made, "start", "shop/web", "--timeout", "1"))[0] == ExitCode.TIMED_OUT
+        assert (await run_command(made, "start", "shop/web", "--timeout", "1"))[
+            0
+        ] == ExitCode.TIMED_OUT
 
 
 async def test_a_stop_of_a_project_suspends_its_schedules() -> None:
@@ -377,15 +362,15 @@ async def test_a_stop_of_a_project_suspends_its_schedules() -> None:
         )
         await made.write(Put(keys.service_key(key), encode(run)))
         await made.assign({1: [a_task(1, a_slot(1, "dump-run-1"))]})
-        status, _, err = await typed(made, "stop", "-p", "shop", "--timeout", "1")
+        status, _, err = await run_command(made, "stop", "-p", "shop", "--timeout", "1")
         assert (status, "dump-run-1" in err) == (ExitCode.TIMED_OUT, True)
         assert made.first.mirror.snapshot.services[key].spec.dray.run.stopped
         assert (await client.list_jobs("shop")).jobs[0].next_unix_s == 0
         await made.assign({1: []})
-        assert (await typed(made, "stop", "-p", "shop"))[0] == ExitCode.CONVERGED
-        assert (await typed(made, "start", "-p", "shop", "-d"))[0] == ExitCode.CONVERGED
+        assert (await run_command(made, "stop", "-p", "shop"))[0] == ExitCode.CONVERGED
+        assert (await run_command(made, "start", "-p", "shop", "-d"))[0] == ExitCode.CONVERGED
         assert made.first.mirror.snapshot.services[a_key("dump")].spec == dump
-        assert "`dray scale shop/dump=0`" in (await typed(made, "stop", "shop/dump", "-d"))[2]
+        assert "`dray scale shop/dump=0`" in (await run_command(made, "stop", "shop/dump", "-d"))[2]
         assert (await client.list_jobs("shop")).jobs[0].next_unix_s > 0
 
 
@@ -402,6 +387,6 @@ async def test_a_wait_ends_at_a_failed_migration_that_the_command_did_not_name(
         verdict = JobVerdict(a_slot(1, "migrate"), ServiceRevision(1), 1, "")
         await made.write(Put(keys.job_key(verdict.slot), encode(verdict)))
         made.lead(planning_notes={"shop/web": "waits for migrate to complete"})
-        status, _, err = await typed(made, *command.split(), "--timeout", "5")
+        status, _, err = await run_command(made, *command.split(), "--timeout", "5")
         assert status == ExitCode.REFUSED
         assert "shop/migrate has failed" in err

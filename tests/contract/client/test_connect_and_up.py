@@ -14,16 +14,17 @@ import dray
 from dray.access.authority import CertificateAuthority
 from dray.cli.app import main
 from dray.errors import FailedPrecondition, InvalidRequest, ResourceExhausted, UsageError
-from dray.model import Health, ProjectSource, ProjectSpec
+from dray.model import ProjectSource, ProjectSpec
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import ChangeKind, RolloutState, WatchKind
-from tests.builders import a_key, a_slot, a_task
-from tests.contract.client.rig import running, with_nodes
-from tests.contract.client.test_people import DAY_S, NOW_S, Person, administered
-from tests.fakes.sops import encrypt, install_fake_sops
+from tests.contract.client.rig import with_nodes
+from tests.contract.client.running_tasks import start_task, wait_for_revision
+from tests.contract.client.users import DAY_S, NOW_S, Person, administered
+from tests.support.builders import a_key
+from tests.support.fakes.sops import encrypt, install_fake_sops
 
 COMPOSE = """name: shop
 services:
@@ -59,21 +60,6 @@ async def connected(admin):
         connect = await asyncio.to_thread(getattr, dray, "connect_async")
         async with connect() as client:
             yield made, client
-
-
-async def wait_for_revision(made, revision):
-    """Wait until shop/web has a revision."""
-    snapshot = made.first.mirror.snapshot
-    while getattr(snapshot.services.get(a_key()), "revision", 0) < revision:
-        snapshot = await made.first.mirror.wait_changed(snapshot.revision)
-
-
-async def start_task(made):
-    """Do what the leader and a node would, once shop/web is applied."""
-    await wait_for_revision(made, 1)
-    await made.assign({1: [a_task(1, a_slot(1))]})
-    made.report(running(a_task(1), health=Health.HEALTHY))
-    made.lead()
 
 
 async def test_the_library_and_the_command_deploy_the_same(admin):

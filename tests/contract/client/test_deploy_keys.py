@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import socket
 from dataclasses import replace
@@ -12,61 +11,28 @@ import pytest
 
 import dray
 from dray.access.authority import CertificateAuthority, create_csr, generate_private_key
-from dray.access.deploy_key import DeployCredential
 from dray.access.token import Token
 from dray.addresses import HostPort
-from dray.cli.access.tokens import pin_ca
 from dray.client import Write
-from dray.clock import SystemClock
-from dray.contexts.key_login import KeyLogin
 from dray.errors import FailedPrecondition, InvalidRequest, PermissionDenied, Unavailable
 from dray.scheduler.access.certificates import reencrypt_cas
 from dray.scheduler.features.credentials.core.deploy_keys import KEYS_MAX, record_use
 from dray.scheduler.store.core.keys import user_key
 from dray.scheduler.store.interface import Conflict, Delete
 from dray.views import Role, TokenKind, User, WatchKind
-from tests.builders import a_service
-from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster, project_of
-from tests.contract.client.test_access import user
-from tests.contract.client.test_authorities import renewed, signing, trusted_alone
-from tests.contract.client.test_people import Person, administered
-
-NOW_S = SystemClock().unix_s()
-CA = CertificateAuthority.new(NOW_S)
-CI = User("ci", Role.DEPLOYER, ("shop",))
-
-
-@contextlib.asynccontextmanager
-async def serve_cluster(schedulers=1):
-    """Yield a cluster with the user `ci`, and an admin's client."""
-    async with cluster(schedulers, authority=CA) as made:
-        made.limits = PATIENT
-        async with made.client(tls=user(CA, "root")) as root:
-            await root.set_user(CI)
-            yield made, root
-
-
-def reload_trust(made):
-    """Make the schedulers' TLS follow the store now, rather than at their next poll."""
-    snapshot = made.first.mirror.snapshot
-    for scheduler in made.schedulers:
-        scheduler.certificates.apply_changes(
-            snapshot.authority, snapshot.tokens, snapshot.deploy_keys.values()
-        )
-
-
-async def add_key(made, root, name="ci", oidc=None):
-    """Create a deploy key."""
-    token = Token.new(CA.key.public_key())
-    reply = await root.create_deploy_key(token.derive_ca(NOW_S).pem, name, oidc=oidc)
-    reload_trust(made)
-    hosts = tuple(scheduler.address for scheduler in made.schedulers)
-    return DeployCredential(pin_ca(token, reply.authority), hosts, oidc is not None)
-
-
-async def log_in(key, job_token=""):
-    """Return the credentials of a new process that has the key."""
-    return (await KeyLogin(key, {"DRAY_OIDC_TOKEN": job_token}).log_in(key.hosts))[1]
+from tests.contract.client.credentials import renewed, signing, trusted_alone, user
+from tests.contract.client.deploy_keys import (
+    CA,
+    CI,
+    NOW_S,
+    add_key,
+    log_in,
+    reload_trust,
+    serve_cluster,
+)
+from tests.contract.client.rig import DEADLINE_S, project_of
+from tests.contract.client.users import Person, administered
+from tests.support.builders import a_service
 
 
 async def test_parallel_jobs_deploy_with_their_users_rights():

@@ -11,11 +11,11 @@ import pytest
 
 from dray.access.authority import CertificateAuthority
 from dray.views import LogLine, LogLines, LogStream
-from tests.builders import a_slot, node_id, task_id
 from tests.contract.client.rig import with_nodes
-from tests.contract.client.test_connect_and_up import start_task
-from tests.contract.client.test_people import NOW_S, Person, administered
-from tests.house import tree
+from tests.contract.client.running_tasks import start_task
+from tests.contract.client.users import NOW_S, Person, administered
+from tests.conventions import tree
+from tests.support.builders import a_slot, node_id, task_id
 
 pytestmark = pytest.mark.timeout(180)  # each command is a process
 

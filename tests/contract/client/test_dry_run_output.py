@@ -8,9 +8,9 @@ from pathlib import Path
 
 from dray.model import ServiceExtensions, ServiceMode, ServiceModeKind
 from dray.model.service import Dependency
-from tests.builders import a_service, a_task
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
-from tests.contract.client.test_commands import typed
+from tests.support.builders import a_service, a_task
 
 
 async def test_a_dry_run_is_about_its_project(tmp_path: Path) -> None:
@@ -28,7 +28,7 @@ async def test_a_dry_run_is_about_its_project(tmp_path: Path) -> None:
         await made.assign({1: [a_task(1)]})
         made.report(running(a_task(1)))
         made.lead()
-        status, out, err = await typed(made, "up", "-f", str(file), "--dry-run")
+        status, out, err = await run_command(made, "up", "-f", str(file), "--dry-run")
         assert status == 0, err
         assert "shop/api: waits for the update of web" in err
         assert "blog" not in out + err
@@ -46,7 +46,7 @@ async def test_explain_names_a_scheduled_job() -> None:
         await client.apply_project(project_of(job, a_service("spare", replicas=0)))
 
         async def explain(name: str) -> str:
-            return (await typed(made, "explain", name))[1].splitlines()[0]
+            return (await run_command(made, "explain", name))[1].splitlines()[0]
 
         assert await explain("shop/backup") == "shop/backup: scheduled job"
         assert await explain("shop/spare") == "shop/spare: scaled to zero"

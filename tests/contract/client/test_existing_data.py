@@ -15,10 +15,11 @@ from dray.scheduler.features.volumes.handlers import inventory
 from dray.scheduler.nodes.core.volume_owners import may_adopt
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import DataEntry, DataInventory, DataWriter, Role, StorageAnswer, StoredVolume, User
-from tests.builders import a_node, node_id
+from tests.contract.client.deploy_keys import CA
 from tests.contract.client.rig import cluster
-from tests.contract.client.test_backups import CA, shown_by
-from tests.unit.dray.compose.test_export import load_project
+from tests.contract.client.task_callers import shown_by
+from tests.support.builders import a_node, node_id
+from tests.unit.dray.compose.loading import load_project
 
 TARGET = "/var/lib/postgresql/data"
 BOUND = "driver_opts: {type: none, o: bind, device: /srv/db}"

@@ -11,8 +11,8 @@ from dray.model import ImageOptions, NodeUsage, ServiceSpec
 from dray.names import NodeId
 from dray.scheduler.features.images.cleanup import ImageCleanup
 from dray.views import ImageInfo, StorageAnswer, StorageRemoved, StoredImage
-from tests.builders import a_service, node_id
 from tests.contract.client.rig import Cluster, FakeRelay, cluster, project_of, with_nodes
+from tests.support.builders import a_service, node_id
 
 DIGEST = "sha256:" + "1" * 64
 

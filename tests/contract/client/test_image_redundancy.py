@@ -11,9 +11,9 @@ from dray.errors import NotFound
 from dray.scheduler.features.images.redundancy import RECHECK_INTERVAL_S, ImageRedundancy
 from dray.scheduler.state.transfers import Transfers
 from dray.views import ImageInfo, RolloutState
-from tests.builders import a_service, node_id
 from tests.contract.client.rig import FakeRelay, cluster, project_of, with_nodes
-from tests.contract.docker_api.test_rollbacks import write_rollout
+from tests.contract.docker_api.rollouts import write_rollout
+from tests.support.builders import a_service, node_id
 
 
 class Nodes:

@@ -11,7 +11,7 @@ import yaml
 
 from dray.addresses import HostPort
 from dray.cli.app import main
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 from dray.compose.export import HIDDEN_VALUE_PLACEHOLDER
 from dray.contexts import settings
 from dray.model import (
@@ -29,10 +29,9 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import RolloutState
-from tests.builders import a_key, a_service, a_slot, a_task
+from tests.contract.client.commands import dray, run_command
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
-from tests.contract.client.test_commands import typed
-from tests.contract.client.test_node_verbs import dray
+from tests.support.builders import a_key, a_service, a_slot, a_task
 
 
 def shop(password: bytes = b"hunter2") -> ProjectSpec:
@@ -109,11 +108,11 @@ async def test_urls_are_shown(tmp_path) -> None:
         _, out = await dray(made, "up", "-d", "-f", str(file), "--format", "json")
         assert f"shop/web: {url}\n" in out
         assert json.JSONDecoder().raw_decode(out, out.index("{"))[0]["services"][0]["urls"] == [url]
-        _, out, err = await typed(made, "ps", "-p", "shop")
+        _, out, err = await run_command(made, "ps", "-p", "shop")
         assert (url in out, err) == (False, f"shop/web: {url}\n")
         _, out = await dray(made, "ps", "-p", "shop", "--format", "json")
         assert json.loads(out)[0]["urls"] == [url]
-        assert f"URL: {url}\n" in (await typed(made, "explain", "shop/web"))[1]
+        assert f"URL: {url}\n" in (await run_command(made, "explain", "shop/web"))[1]
 
 
 async def test_secrets_are_listed_with_users_and_ages() -> None:
@@ -125,7 +124,7 @@ async def test_secrets_are_listed_with_users_and_ages() -> None:
         await client.apply_project(shop(b"hunter4"))
         borrowed = SecretSpec("key", "shop_spare", external=True)
         await client.apply_project(ProjectSpec("blog", (a_service(),), secrets=(borrowed,)))
-        status, out, _ = await typed(made, "secrets", "ls")
+        status, out, _ = await run_command(made, "secrets", "ls")
         assert status == 0
         assert [" ".join(line.split()) for line in out.splitlines()] == [
             "PROJECT SECRET NAME AGE USED BY",
@@ -133,8 +132,8 @@ async def test_secrets_are_listed_with_users_and_ages() -> None:
             "shop password shop_password 3 h web",
             "shop spare shop_spare 5 d",
         ]
-        assert "shop_password" not in (await typed(made, "secrets", "ls", "-p", "blog"))[1]
-        assert (await typed(made, "secrets", "ls", "-p", "nope"))[0] == ExitCode.REFUSED
+        assert "shop_password" not in (await run_command(made, "secrets", "ls", "-p", "blog"))[1]
+        assert (await run_command(made, "secrets", "ls", "-p", "nope"))[0] == ExitCode.REFUSED
 
 
 async def test_the_deployed_config_hides_values() -> None:
@@ -143,16 +142,16 @@ async def test_the_deployed_config_hides_values() -> None:
         await client.apply_project(shop())
         await client.scale_services("shop", {"web": 3})
         for flags, token in (((), HIDDEN_VALUE_PLACEHOLDER), (("--show-values",), "pa$$$$")):
-            status, out, err = await typed(made, "config", "--deployed", "shop", *flags)
+            status, out, err = await run_command(made, "config", "--deployed", "shop", *flags)
             web = yaml.safe_load(out)["services"]["web"]
             assert (status, web["deploy"]["replicas"]) == (0, 3)
             assert web["environment"] == {"TOKEN": token}
             assert "hunter" not in out
             assert ("--show-values" in err) == (not flags)
-        images = await typed(made, "config", "--deployed", "-p", "shop", "--images")
+        images = await run_command(made, "config", "--deployed", "-p", "shop", "--images")
         assert images == (0, "web:1\n", "")
-        assert (await typed(made, "config", "--deployed", "nope"))[0] == ExitCode.REFUSED
-        assert (await typed(made, "config", "--deployed", "shop", "-q"))[0] == ExitCode.USAGE
+        assert (await run_command(made, "config", "--deployed", "nope"))[0] == ExitCode.REFUSED
+        assert (await run_command(made, "config", "--deployed", "shop", "-q"))[0] == ExitCode.USAGE
 
 
 @pytest.mark.parametrize(
@@ -171,7 +170,7 @@ async def test_the_deployed_config_after_a_failed_update(
             await client.apply_project(project_of(a_service("web", image=reference)))
         verdict = RolloutVerdict(a_key(), state, ServiceRevision(1), ServiceRevision(2))
         await made.write(Put(keys.rollout_key(a_key()), encode(verdict)))
-        status, out, err = await typed(made, "config", "--deployed", "shop", "--images")
+        status, out, err = await run_command(made, "config", "--deployed", "shop", "--images")
         assert (status, out) == (0, f"{image}\n")
         assert note in err
 
@@ -189,5 +188,5 @@ async def test_scaling_after_a_rollback_succeeds(command: str) -> None:
         await made.assign({1: [a_task(1, a_slot(1))]})
         made.report(running(a_task(1), health=Health.HEALTHY))
         made.lead()
-        status, _, err = await typed(made, *command.split(), "--timeout", "30")
+        status, _, err = await run_command(made, *command.split(), "--timeout", "30")
         assert (status, "it runs revision 1" in err) == (ExitCode.CONVERGED, True), err

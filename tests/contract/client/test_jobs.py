@@ -24,8 +24,8 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RunVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import Job, LogQuery, RunOptions
-from tests.builders import a_service, a_task, an_id, node_id
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
+from tests.support.builders import a_service, a_task, an_id, node_id
 
 BACKUP = a_service(
     "backup",

@@ -17,9 +17,9 @@ from dray.host.steps import SetupSteps
 from dray.host.supervision.services import ForegroundServiceManager
 from dray.scheduler.store.interface import Conflict
 from dray.views import TokenKind
-from tests.builders import CLUSTER_ID, an_id, node_id
+from tests.contract.client.credentials import token_for, user
 from tests.contract.client.rig import cluster, with_nodes
-from tests.contract.client.test_access import token_for, user
+from tests.support.builders import CLUSTER_ID, an_id, node_id
 
 
 async def test_a_machine_whose_clock_is_off_is_told() -> None:

@@ -5,14 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.context import Context
-from dray.cli.settings import CliSettings
-from dray.cli.wait.hooks import HookWatch
+from dray.cli.base.context import Context
+from dray.cli.base.settings import CliSettings
+from dray.cli.workflows.wait.hooks import HookWatch
 from dray.cluster.hooks import PRE_STOP_EVENT_REASON
 from dray.model import AttemptState, Dependency, Event, EventKind, EventLevel
-from tests.builders import a_service, a_task
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, events, project_of, running, with_nodes
-from tests.contract.client.test_commands import typed
+from tests.support.builders import a_service, a_task
 
 PAIR = project_of(
     a_service("db", replicas=2), replace(a_service("web"), depends_on=(Dependency("db"),))
@@ -38,7 +38,7 @@ async def test_stopped_services_come_back(commands, replicas):
     async with cluster() as made, made.client() as client:
         await client.apply_project(PAIR)
         for command in commands:
-            assert (await typed(made, *command.split(), "-p", "shop", "-d"))[0] == 0
+            assert (await run_command(made, *command.split(), "-p", "shop", "-d"))[0] == 0
         services = (await client.list_services("shop")).services
         assert [service.record.spec.mode.replicas for service in services] == replicas
 
@@ -49,7 +49,7 @@ async def test_start_undoes_the_stop_of_an_earlier_release():
         await client.apply_project(PAIR)
         await client.scale_services("shop", {"db": 0})
         await client.apply_project(project_of(*(spec.scaled(0) for spec in PAIR.services)))
-        assert (await typed(made, "start", "-p", "shop", "-d"))[0] == 0
+        assert (await run_command(made, "start", "-p", "shop", "-d"))[0] == 0
         services = (await client.list_services("shop")).services
         assert [service.record.spec.mode.replicas for service in services] == [2, 0]
 
@@ -63,7 +63,7 @@ async def test_start_replaces_a_service_that_has_exited():
         for state, revision in ((AttemptState.RUNNING, 1), (AttemptState.FAILED, 2)):
             made.report(replace(running(a_task(1)), state=state))
             made.lead()
-            await typed(made, "start", "shop/web", "-d")
+            await run_command(made, "start", "shop/web", "-d")
             assert (await client.get_service("shop", "web")).service.record.revision == revision
 
 
@@ -71,7 +71,7 @@ async def test_a_grace_period_has_a_limit():
     """The scheduler refuses more than a day."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(PAIR)
-        status, _, err = await typed(made, "down", "-p", "shop", "-t", "25h")
+        status, _, err = await run_command(made, "down", "-p", "shop", "-t", "25h")
         assert (status, "86400" in err) == (1, True)
 
 

@@ -28,9 +28,9 @@ from dray.scheduler.store.core.records import AuthorityRecord
 from dray.scheduler.store.interface import Put
 from dray.tls import Tls
 from dray.views import Role, TokenKind, User
-from tests.builders import a_task, an_info, node_id
+from tests.contract.client.credentials import NOW_S, shown_by, token_for, user
 from tests.contract.client.rig import PATIENT, cluster, with_nodes
-from tests.contract.client.test_access import NOW_S, shown_by, token_for, user
+from tests.support.builders import a_task, an_info, node_id
 
 CA = CertificateAuthority.new(NOW_S)
 

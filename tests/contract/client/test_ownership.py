@@ -12,8 +12,8 @@ from dray.cluster.ingress import Acme, proxy_project
 from dray.errors import AlreadyExists, PermissionDenied
 from dray.model import ConfigSpec, PublishedPort, SecretSpec
 from dray.views import Role, User
-from tests.contract.client.test_tenant_visibility import call_all, two_tenants
-from tests.unit.scheduler.commands.test_ownership import build_project, route
+from tests.contract.client.tenants import call_all, two_tenants
+from tests.unit.scheduler.commands.cluster import build_project, route
 
 
 async def test_contents_are_copied_only_with_consent():

@@ -40,9 +40,9 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Delete, Put, Store
 from dray.views import ChangeKind, RolloutState
-from tests.builders import a_container, a_key, a_port, a_service, a_slot, a_task, an_id
 from tests.contract.client.rig import cluster, project_of, with_nodes
-from tests.fakes.store import CommitFault, MemoryStore
+from tests.support.builders import a_container, a_key, a_port, a_service, a_slot, a_task, an_id
+from tests.support.fakes.store import CommitFault, MemoryStore
 
 NewStore = Callable[[], Store]
 REQUEST = RequestId(an_id(77))

@@ -11,9 +11,9 @@ from dray.client import Write
 from dray.clock import SystemClock
 from dray.errors import ResourceExhausted
 from dray.views import Quota, Role, User
-from tests.builders import a_service, reserving
+from tests.contract.client.credentials import user
 from tests.contract.client.rig import cluster, project_of, with_nodes
-from tests.contract.client.test_access import user
+from tests.support.builders import a_service, reserving
 
 
 async def test_a_quota_holds_for_all_writes(new_store):

@@ -54,17 +54,6 @@ from dray.views import (
     SlotState,
     WatchKind,
 )
-from tests.builders import (
-    a_container,
-    a_key,
-    a_port,
-    a_service,
-    a_slot,
-    a_task,
-    an_id,
-    node_id,
-    task_id,
-)
 from tests.contract.client.rig import (
     DEADLINE_S,
     Cluster,
@@ -74,6 +63,17 @@ from tests.contract.client.rig import (
     project_of,
     running,
     with_nodes,
+)
+from tests.support.builders import (
+    a_container,
+    a_key,
+    a_port,
+    a_service,
+    a_slot,
+    a_task,
+    an_id,
+    node_id,
+    task_id,
 )
 
 

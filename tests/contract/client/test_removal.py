@@ -7,15 +7,15 @@ import io
 
 import pytest
 
-from dray.cli.context import Context
-from dray.cli.settings import CliSettings
+from dray.cli.base.context import Context
+from dray.cli.base.settings import CliSettings
 from dray.client import Write
 from dray.deploy.removed import retry_after_removal
 from dray.errors import FailedPrecondition, RevisionConflict
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Delete
-from tests.builders import a_service
 from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.support.builders import a_service
 
 
 async def test_a_project_is_applied_when_its_last_one_is_gone() -> None:

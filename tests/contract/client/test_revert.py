@@ -27,8 +27,8 @@ from dray.scheduler.store.core.keys import rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import ChangeKind, RolloutState
-from tests.builders import a_key, a_service, a_slot, a_task
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
+from tests.support.builders import a_key, a_service, a_slot, a_task
 
 SERVED, FAILED = RevisionOutcome.SERVED, RevisionOutcome.FAILED
 

@@ -14,10 +14,10 @@ from structlog.testing import capture_logs
 from dray.access.authority import CERTIFICATE_VALIDITY_S, CertificateAuthority, create_csr
 from dray.access.identity import IdentityKind
 from dray.access.key_proof import load_private_key
+from dray.cli.base.context import Context
+from dray.cli.base.settings import CliSettings
 from dray.cli.commands import port_forward
-from dray.cli.context import Context
-from dray.cli.node_registration import RegisteredNode
-from dray.cli.settings import CliSettings
+from dray.cli.workflows.nodes.deregistration import RegisteredNode
 from dray.clock import SystemClock
 from dray.errors import PermissionDenied
 from dray.scheduler.access.certificates import encrypt_ca
@@ -38,10 +38,10 @@ from dray.views import (
     User,
     WatchKind,
 )
-from tests.builders import node_id, task_id
 from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
-from tests.contract.client.test_for_tasks import TASKS, applied, shown_by
-from tests.contract.client.test_streams import WEB, two_running
+from tests.contract.client.running_tasks import WEB, two_running
+from tests.contract.client.task_callers import TASKS, applied, shown_by
+from tests.support.builders import node_id, task_id
 
 EVE = User("eve", Role.DEPLOYER, ("shop", "bank"))
 CHUNK = b"x" * 65_536
@@ -194,7 +194,7 @@ async def test_a_watch_ends_when_its_user_loses_rights(role, changes, message):
 async def test_port_forward_exits_when_a_connection_is_revoked(monkeypatch):
     """It only warns about other failures of a connection."""
     async with connect_eve() as (made, eve, relays):
-        monkeypatch.setattr("dray.cli.connection.open_client", lambda _: nullcontext(eve))
+        monkeypatch.setattr("dray.cli.base.connection.open_client", lambda _: nullcontext(eve))
         context = Context(CliSettings(), io.StringIO(), io.StringIO())
         args = Namespace(address="127.0.0.1", target="web", ports=[port_forward.PortPair(0, 80)])
         command = asyncio.create_task(port_forward._forward_ports(args, context, WEB))

@@ -7,16 +7,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.views.risks import RisksView, summarize_risks
-from dray.cli.wait.drained import wait_until_safe
+from dray.cli.workflows.wait.drained import wait_until_safe
 from dray.client import Write
 from dray.errors import NotFound
 from dray.model import Availability
 from dray.scheduler.features.risks import feature
 from dray.scheduler.store.core.keys import drain_key
-from tests.builders import a_service, a_slot, a_task, node_id, reserving
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
+from tests.support.builders import a_service, a_slot, a_task, node_id, reserving
 
 
 async def test_a_dry_run_predicts_the_risks_of_the_deployed_project(monkeypatch):

@@ -7,8 +7,8 @@ import pytest
 from dray.errors import ResourceExhausted
 from dray.model import IngressRoute, IngressScheme, ServiceExtensions
 from dray.scheduler.commands.core.rules.published_ports import check_route_limits
-from tests.builders import PROJECT, a_record, a_service, a_snapshot
 from tests.contract.client.rig import cluster, project_of
+from tests.support.builders import PROJECT, a_record, a_service, a_snapshot
 
 HTTP = IngressScheme.HTTP
 HEADERS = tuple((f"h{number}", "x" * 4_000) for number in range(10))

@@ -14,7 +14,6 @@ import dray.client.streams
 from dray.addresses import HostPort
 from dray.client import Client, ExecSession, SyncClient
 from dray.cluster.node_messages import MembersQuery, OpenRelay
-from dray.convert import WIRE_MINOR
 from dray.errors import (
     DrayError,
     FailedPrecondition,
@@ -58,39 +57,17 @@ from dray.views import (
     WatchKind,
     WatchResponse,
 )
-from tests.builders import a_service, a_slot, a_task, node_id, task_id
 from tests.contract.client.rig import (
     DEADLINE_S,
     LIMITS,
     Cluster,
-    FakeRelays,
     cluster,
     events,
     project_of,
     running,
-    with_nodes,
 )
-
-WEB = TaskTarget(project="shop", service="web")
-
-
-async def two_running(made: Cluster, client: Client) -> FakeRelays:
-    """Let web.1 run on n1 and web.2 on n2; return the leader's relays."""
-    await with_nodes(made, 2)
-    await client.apply_project(project_of(a_service("web", replicas=2)))
-    await made.assign({1: [a_task(1, a_slot(1))], 2: [a_task(2, a_slot(2))]})
-    made.report(running(a_task(1)), running(a_task(2)))
-    for number in (1, 2):
-        set_wire_minor(made, number, WIRE_MINOR)
-    made.lead()
-    return made.first.relays
-
-
-def set_wire_minor(made: Cluster, number: int, wire_minor: int) -> None:
-    """Let a node run some release."""
-    node = made.observed.nodes[node_id(number)]
-    node = replace(node, info=replace(node.info, wire_minor=wire_minor))
-    made.observed = replace(made.observed, nodes={**made.observed.nodes, node_id(number): node})
+from tests.contract.client.running_tasks import WEB, set_wire_minor, two_running
+from tests.support.builders import a_service, a_slot, a_task, node_id, task_id
 
 
 def lines(number: int, *times: int) -> LogLines:

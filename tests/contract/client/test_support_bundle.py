@@ -7,16 +7,16 @@ import tarfile
 
 import pytest
 
-from dray.cli import support
+from dray.cli.workflows.diagnostics import support_bundle
 from dray.daemon import own_logs
 from dray.host.layout import HostLayout
 from dray.model import Event, EventKind, EventLevel
 from dray.scheduler.features.support.core import build_report
 from dray.views import GetStatusResponse, Problem
-from tests.builders import node_id
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster, events
-from tests.contract.client.test_commands import typed
-from tests.contract.client.test_streams import two_running
+from tests.contract.client.running_tasks import two_running
+from tests.support.builders import node_id
 
 EVENT = Event(1, 0.0, EventKind.TASK, EventLevel.ERROR, "a/b.1", "CANARY", "failed")
 LOGS = gzip.compress(json.dumps({"logs": {"node": "up\n", "../x": ""}, "missing": {}}).encode())
@@ -24,7 +24,7 @@ LOGS = gzip.compress(json.dumps({"logs": {"node": "up\n", "../x": ""}, "missing"
 
 @pytest.fixture(autouse=True)
 def _own_host(tmp_path, monkeypatch):
-    monkeypatch.setattr(support, "LAYOUT", HostLayout(tmp_path))
+    monkeypatch.setattr(support_bundle, "LAYOUT", HostLayout(tmp_path))
     monkeypatch.setattr(own_logs, "SYSTEMD_DIRECTORY", tmp_path / "systemd")
 
 
@@ -36,7 +36,7 @@ async def collect(made, path):
         with tarfile.open(path) as tar:
             return {item.name.partition("/")[2]: tar.extractfile(item).read() for item in tar}
 
-    status, _, _ = await typed(made, "support-bundle", "-o", str(path))
+    status, _, _ = await run_command(made, "support-bundle", "-o", str(path))
     files = await asyncio.to_thread(read)
     return status, files, list(json.loads(files["summary.json"])["missing"])
 
@@ -61,9 +61,9 @@ async def test_without_a_leader_a_node_adds_its_own_logs(tmp_path):
     """They pass the same filter."""
 
     def set_up_node():
-        support.LAYOUT.node_data_directory.mkdir(parents=True)
-        support.LAYOUT.log_directory.mkdir()
-        (support.LAYOUT.log_directory / "node.log").write_text("KeyError: CANARY\n")
+        support_bundle.LAYOUT.node_data_directory.mkdir(parents=True)
+        support_bundle.LAYOUT.log_directory.mkdir()
+        (support_bundle.LAYOUT.log_directory / "node.log").write_text("KeyError: CANARY\n")
 
     await asyncio.to_thread(set_up_node)
     async with cluster(1, leads=False) as made:

@@ -9,12 +9,12 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 from dray.cli.views.taints import format_taint
 from dray.model import ServiceExtensions, ServiceMode, ServiceModeKind, TaintEffect, Toleration
-from tests.builders import a_service, a_slot, a_task
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import Cluster, cluster, project_of, running, with_nodes
-from tests.contract.client.test_commands import typed
+from tests.support.builders import a_service, a_slot, a_task
 
 TAINT = ("node", "taint", "n1")
 
@@ -49,18 +49,20 @@ async def stored_taints(made: Cluster) -> list[str]:
 async def test_taints_are_set_listed_and_removed() -> None:
     """NoSchedule needs no confirmation, and removing one effect of a key keeps the other."""
     async with busy_cluster() as made:
-        status, out, err = await typed(made, *TAINT, "gpu=a100:NoSchedule")
+        status, out, err = await run_command(made, *TAINT, "gpu=a100:NoSchedule")
         assert status == 0
         assert out.startswith("node n1: taint gpu=a100:NoSchedule set\nrunning tasks stay")
         assert "x-dray.tolerations, shop/agent cannot start on n1 again" in err
-        assert (await typed(made, *TAINT, "gpu=a100:NoSchedule"))[1] == "node n1: no change\n"
-        _, out, _ = await typed(made, *TAINT)
+        assert (await run_command(made, *TAINT, "gpu=a100:NoSchedule"))[1] == "node n1: no change\n"
+        _, out, _ = await run_command(made, *TAINT)
         assert out.split() == ["KEY", "VALUE", "EFFECT", "gpu", "a100", "NoSchedule"]
-        await typed(made, *TAINT, "gpu:NoExecute", "--yes")
+        await run_command(made, *TAINT, "gpu:NoExecute", "--yes")
         assert await stored_taints(made) == ["gpu=a100:NoSchedule", "gpu:NoExecute"]
-        assert (await typed(made, *TAINT, "gpu:NoSchedule-"))[0] == 0
+        assert (await run_command(made, *TAINT, "gpu:NoSchedule-"))[0] == 0
         assert await stored_taints(made) == ["gpu:NoExecute"]
-        assert (await typed(made, *TAINT, "gpu-", "bad key:NoSchedule"))[0] == ExitCode.REFUSED
+        assert (await run_command(made, *TAINT, "gpu-", "bad key:NoSchedule"))[
+            0
+        ] == ExitCode.REFUSED
         assert await stored_taints(made) == ["gpu:NoExecute"]
 
 
@@ -80,7 +82,7 @@ async def test_evictions_are_listed_first(
         if not has_leader:
             made.lead_nobody()
         for flags, expected in (((), ExitCode.USAGE), (("--dry-run",), 0)):
-            status, out, _ = await typed(made, *TAINT, "gpu:NoExecute", *flags)
+            status, out, _ = await run_command(made, *TAINT, "gpu:NoExecute", *flags)
             assert status == expected
             assert out.splitlines()[:3] == [
                 "node n1 has 2 tasks without a toleration:",
@@ -99,6 +101,6 @@ async def test_a_terminal_is_asked(
     monkeypatch.setattr(terminal, "isatty", lambda: True)
     monkeypatch.setattr(sys, "stdin", terminal)
     async with busy_cluster() as made:
-        status, _, err = await typed(made, *TAINT, "gpu:NoExecute")
+        status, _, err = await run_command(made, *TAINT, "gpu:NoExecute")
         assert "Evict 2 tasks from n1? [y/N]" in err
         assert (status == 0, await stored_taints(made)) == (bool(expected), expected)

@@ -18,9 +18,9 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Put
 from dray.views import CopyOptions, ExecStart, Role, TaskTarget, User
-from tests.builders import a_service, a_slot, a_task, node_id, task_id
 from tests.contract.client.rig import Cluster, cluster, project_of, running, with_nodes
-from tests.contract.client.test_for_tasks import service, shown_by
+from tests.contract.client.task_callers import service, shown_by
+from tests.support.builders import a_service, a_slot, a_task, node_id, task_id
 
 USERS = (
     User("ann", Role.ADMIN),

@@ -20,9 +20,9 @@ from dray.views import (
     Role,
     User,
 )
-from tests.builders import a_container, a_service, a_slot, a_task, node_id
 from tests.contract.client.rig import project_of, running, with_nodes
-from tests.contract.client.test_tenant_visibility import call_all, two_tenants
+from tests.contract.client.tenants import call_all, two_tenants
+from tests.support.builders import a_container, a_service, a_slot, a_task, node_id
 
 TENANT = User("shop-team", Role.TENANT, ("shop*",))
 CONTAINER = replace(a_container(), security=Security(privileged=True, cap_add=("NET_ADMIN",)))

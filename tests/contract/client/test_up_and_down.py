@@ -6,33 +6,15 @@ import asyncio
 
 import pytest
 
-from dray.cli.app import main
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 from dray.deploy.deployment import Deployment
 from dray.model import ProjectSpec, VolumeSpec
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Delete
 from dray.views import ImageInfo, StorageAnswer, StoredVolume
-from tests.builders import node_id
+from tests.contract.client.commands import NEW_DIGEST, OLD_DIGEST, run, run_command, up
 from tests.contract.client.rig import cluster, with_nodes
-from tests.contract.client.test_commands import typed
-
-OLD_DIGEST, NEW_DIGEST = "sha256:" + "1" * 64, "sha256:" + "2" * 64
-
-
-async def run(made, directory, *words):
-    """Run a command against the cluster, and return its exit code."""
-    environment = {"DRAY_HOST": str(made.first.address), "HOME": str(directory)}
-    return await asyncio.to_thread(main, list(words), environment)
-
-
-async def up(made, directory, service, *flags):
-    """Deploy one service from a directory, and return the project that the cluster has stored."""
-    file = directory / "compose.yaml"
-    await asyncio.to_thread(file.write_text, f"name: shop\nservices:\n  web: {service}\n")
-    assert await run(made, directory, "up", "-d", "-f", str(file), *flags) == ExitCode.CONVERGED
-    async with made.client() as client:
-        return (await client.get_project("shop")).spec
+from tests.support.builders import node_id
 
 
 async def test_up_pins_a_tag_until_it_is_pulled_again(tmp_path):
@@ -159,7 +141,7 @@ async def test_down_does_not_count_a_volume_that_stays():
         scripts, mirror = made.first.relays.scripts, made.first.mirror
         scripts[node_id(1)] = [StorageAnswer((), (manual, own))]
         snapshot = mirror.snapshot
-        down = asyncio.create_task(typed(made, "down", "-p", "shop", "--volumes"))
+        down = asyncio.create_task(run_command(made, "down", "-p", "shop", "--volumes"))
         while not (await client.get_project("shop")).project.is_removing:
             snapshot = await mirror.wait_changed(snapshot.revision)
         scripts[node_id(1)] = [StorageAnswer((), (manual,))]

@@ -2,8 +2,8 @@
 
 import asyncio
 
+from tests.contract.client.commands import run
 from tests.contract.client.rig import cluster, with_nodes
-from tests.contract.client.test_up_and_down import run
 
 FILE = """
 name: shop

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.cli.remote.bundles import ClusterRelease, obtain_bundle
+from dray.cli.workflows.remote.bundles import ClusterRelease, obtain_bundle
 from dray.errors import FailedPrecondition, InvalidRequest, NotFound, ResourceExhausted
 from dray.scheduler.features.upgrades import bundles
 from dray.scheduler.store.core.codec import encode
@@ -17,7 +17,7 @@ from dray.scheduler.store.core.keys import UPGRADE_KEY
 from dray.scheduler.store.interface import Put
 from dray.views import Upgrade, UpgradeBundle, UpgradePhase
 from tests.contract.client.rig import ApiScheduler, cluster
-from tests.unit.cli.test_remote import make_bundle
+from tests.unit.cli.bundles import make_bundle
 
 CONTENT = b"bundle" * 200_000
 BUNDLE = UpgradeBundle("amd64", hashlib.sha256(CONTENT).hexdigest(), len(CONTENT))

@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from dray.client import Client
 from dray.views import Replica, ReplicatedVolume
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import cluster
-from tests.contract.client.test_commands import typed
 
 
 async def test_only_a_leader_knows_that_a_replica_is_pending(monkeypatch):
@@ -20,10 +20,10 @@ async def test_only_a_leader_knows_that_a_replica_is_pending(monkeypatch):
 
     monkeypatch.setattr(Client, "list_replicated_volumes", list_one_volume)
     async with cluster(leads=False) as made:
-        _, out, err = await typed(made, "volume", "ls")
+        _, out, err = await run_command(made, "volume", "ls")
         assert "n2 age unknown" in out
         assert "there is no leader, so the age of replicas is unknown" in err
         made.lead()
-        _, out, err = await typed(made, "volume", "ls")
+        _, out, err = await run_command(made, "volume", "ls")
         assert "n2 pending" in out
         assert not err

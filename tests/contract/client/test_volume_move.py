@@ -21,10 +21,10 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.views import StorageAnswer, StoredVolume
-from tests.builders import a_container, a_node, a_service, a_slot, a_task, node_id
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import Cluster, cluster, project_of, running
-from tests.contract.client.test_commands import typed
 from tests.contract.sync.rig import FENCE
+from tests.support.builders import a_container, a_node, a_service, a_slot, a_task, node_id
 
 ON_SSD = PlacementConstraint("node.labels.disk", ConstraintOp.EQUAL, "ssd")
 
@@ -62,11 +62,11 @@ async def test_the_target_is_checked_before_the_user_is_told_to_stop() -> None:
             made.first.relays.scripts[node_id(number)] = [
                 StorageAnswer(volumes=(volume,) if number == 1 else ())
             ]
-        status, _, err = await typed(made, "volume", "move", "shop/data", "n2")
+        status, _, err = await run_command(made, "volume", "move", "shop/data", "n2")
         assert status == 1
         assert "n2 does not meet the constraint node.labels.disk == ssd" in err
         assert "dray stop" not in err
-        status, _, err = await typed(made, "volume", "move", "shop/data", "n3")
+        status, _, err = await run_command(made, "volume", "move", "shop/data", "n3")
         assert (status, "dray stop shop/db" in err) == (1, True)
 
 

@@ -3,16 +3,16 @@
 import io
 from dataclasses import replace
 
-from dray.cli.command_line.targets import ServiceTarget
-from dray.cli.context import Context
-from dray.cli.lifecycle import fetch_services
-from dray.cli.log_stream import has_exited
-from dray.cli.one_offs import is_one_off
-from dray.cli.settings import CliSettings
-from dray.cli.wait import started
+from dray.cli.base.context import Context
+from dray.cli.base.settings import CliSettings
+from dray.cli.base.targets import ServiceTarget
+from dray.cli.workflows.logs.stream import has_exited
+from dray.cli.workflows.services.one_offs import is_one_off
+from dray.cli.workflows.services.selection import fetch_services
+from dray.cli.workflows.wait import started
 from dray.views import Rollout, RolloutState, SlotState, SlotStateCount, TaskTarget
-from tests.builders import a_service, a_task
 from tests.contract.client.rig import cluster, project_of, running, with_nodes
+from tests.support.builders import a_service, a_task
 
 WEB = ServiceTarget("shop", "web")
 

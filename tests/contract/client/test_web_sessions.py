@@ -23,9 +23,9 @@ from dray.errors import (
 from dray.model import IngressRoute
 from dray.scheduler.features.web.core.sessions import SESSIONS_PER_USER_MAX
 from dray.views import Role, User
-from tests.builders import a_service, node_id
 from tests.contract.client.rig import DEADLINE_S, project_of, with_nodes
 from tests.contract.client.web_rig import HOST, Server, add_user, create_link, serve_dashboard
+from tests.support.builders import a_service, node_id
 
 
 def route_project(**fields):

@@ -17,9 +17,9 @@ from dray.client import Client
 from dray.cluster.ingress import IMAGE, Acme, proxy_project
 from dray.cluster.node_messages import WebServerConfig
 from dray.views import User
+from tests.contract.client.deploy_keys import CA, NOW_S
 from tests.contract.client.rig import PATIENT, cluster
-from tests.contract.client.test_deploy_keys import CA, NOW_S
-from tests.contract.client.test_for_tasks import shown_by
+from tests.contract.client.task_callers import shown_by
 
 HOST = "dray.example.com"
 

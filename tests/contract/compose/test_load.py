@@ -11,7 +11,7 @@ from dray.compose import FileSystem, Loaded, LoadRequest, Position, Problem, Rej
 from dray.compose.parse.tree import strip_marks
 from dray.errors import DrayError
 from dray.files import DiskFiles
-from tests.compose_cases.files import MemoryFiles
+from tests.support.compose_cases.files import MemoryFiles
 
 _TEXT = """
 name: shop

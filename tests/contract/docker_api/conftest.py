@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dray.docker_api.listening import listen_on_unix_socket
-from tests.engine_double import EngineDouble
+from tests.support.fakes.recording_engine import EngineDouble
 
 
 @pytest.fixture

@@ -9,16 +9,16 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from dray.addresses import HostPort
-from dray.cli.connector import ContextConnector
-from dray.cli.context import Context
-from dray.cli.settings import CliSettings
+from dray.cli.base.context import Context
+from dray.cli.base.settings import CliSettings
+from dray.cli.workflows.docker_api.connector import ContextConnector
 from dray.clock import SystemClock
 from dray.docker_api.cluster import CachedCluster
 from dray.docker_api.engine import EngineProxy
 from dray.docker_api.gate import AccessGate
 from dray.docker_api.serving import DockerApi
 from dray.names import TaskId
-from tests.engine_double import EngineDouble
+from tests.support.fakes.recording_engine import EngineDouble
 
 __all__ = ["serving"]
 

@@ -6,9 +6,9 @@ import asyncio
 import socket
 
 from tests.contract.client.rig import cluster
+from tests.contract.docker_api.http_calls import call_api
 from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.test_query_parameters import call_api
-from tests.engine_double import EngineDouble
+from tests.support.fakes.recording_engine import EngineDouble
 
 
 async def test_concurrent_creates_all_succeed(

@@ -12,9 +12,9 @@ from dray.clock import SystemClock
 from dray.docker_api import container_mirror
 from dray.utils.polling import poll
 from dray.views import ImageConfig, ImageInfo
-from tests.builders import a_slot, a_task, node_id
 from tests.contract.client.rig import running
-from tests.contract.docker_api.test_access_table import serve_caller
+from tests.contract.docker_api.callers import serve_caller
+from tests.support.builders import a_slot, a_task, node_id
 
 
 async def _get(scene, path):

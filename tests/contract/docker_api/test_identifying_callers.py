@@ -19,8 +19,8 @@ from dray.docker_api.gate import AccessGate, AccessStore
 from dray.docker_api.node_sockets import PeerResolver
 from dray.errors import DrayError, PermissionDenied, Unavailable
 from dray.views import EngineAccess, GetClusterInfoResponse
-from tests.builders import task_id
-from tests.engine_double import EngineDouble
+from tests.support.builders import task_id
+from tests.support.fakes.recording_engine import EngineDouble
 
 
 class FixedCluster:

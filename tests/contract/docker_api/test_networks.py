@@ -6,12 +6,12 @@ import json
 import socket
 from pathlib import Path
 
-from tests.builders import a_slot, a_task
 from tests.contract.client.rig import cluster, running, with_nodes
+from tests.contract.docker_api.docker_cli import run_docker
+from tests.contract.docker_api.http_calls import call_api
 from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.test_query_parameters import call_api
-from tests.contract.docker_api.test_with_the_docker_command import run_docker
-from tests.engine_double import EngineDouble
+from tests.support.builders import a_slot, a_task
+from tests.support.fakes.recording_engine import EngineDouble
 
 
 async def test_subnets_and_members(

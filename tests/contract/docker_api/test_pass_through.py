@@ -14,11 +14,11 @@ import pytest
 from dray.addresses import HostPort
 from dray.docker_api.listening import listen_on_unix_socket
 from dray.errors import FailedPrecondition
+from tests.contract.docker_api.http_calls import DEADLINE_S, reply
 from tests.contract.docker_api.rig import serving
-from tests.engine_double import EngineDouble
 from tests.lab.ports import free_ports
+from tests.support.fakes.recording_engine import EngineDouble
 
-DEADLINE_S = 10.0
 MIB = 1 << 20
 
 
@@ -33,14 +33,6 @@ async def exchange(path: str, *sent: bytes) -> bytes:
         found = await reader.read()
     writer.close()
     return found
-
-
-async def reply(reader: asyncio.StreamReader) -> tuple[int, bytes]:
-    """Read one answer with a length."""
-    async with asyncio.timeout(DEADLINE_S):
-        head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
-        length = int(head.partition("content-length: ")[2].partition("\r\n")[0])
-        return int(head.split()[1]), await reader.readexactly(length)
 
 
 async def test_a_request_arrives_as_it_was_sent(

@@ -2,30 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-import json
 import socket
-from typing import Any
 from urllib.parse import quote
 
-from tests.builders import a_service
 from tests.contract.client.rig import cluster, project_of, with_nodes
+from tests.contract.docker_api.http_calls import call_api
 from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.test_pass_through import reply
-from tests.engine_double import EngineDouble
-
-
-async def call_api(path: str, method: str, uri: str, body: Any = None) -> tuple[int, Any]:
-    """Send one request; return the status and the decoded response."""
-    data = b"" if body is None else json.dumps(body).encode()
-    reader, writer = await asyncio.open_unix_connection(path)
-    try:
-        head = f"{method} {uri} HTTP/1.1\r\nHost: x\r\nContent-Length: {len(data)}\r\n\r\n"
-        writer.write(head.encode() + data)
-        status, response = await reply(reader)
-    finally:
-        writer.close()
-    return status, json.loads(response or b"null")
+from tests.support.builders import a_service
+from tests.support.fakes.recording_engine import EngineDouble
 
 
 async def test_only_rollback_previous_rolls_back(

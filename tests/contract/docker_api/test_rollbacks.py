@@ -8,25 +8,15 @@ from dataclasses import replace
 from pathlib import Path
 from urllib.parse import quote
 
-from dray.model import ImagePin, ServiceKey, ServiceRevision
-from dray.scheduler.store.core import keys
-from dray.scheduler.store.core.codec import encode
-from dray.scheduler.store.core.records import RolloutVerdict
-from dray.scheduler.store.interface import Put
+from dray.model import ImagePin
 from dray.views import RolloutState
-from tests.builders import a_service, a_slot, a_task
-from tests.contract.client.rig import Cluster, cluster, project_of, running, with_nodes
+from tests.contract.client.rig import cluster, project_of, running, with_nodes
+from tests.contract.docker_api.docker_cli import run_docker
+from tests.contract.docker_api.http_calls import call_api
 from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.test_query_parameters import call_api
-from tests.contract.docker_api.test_with_the_docker_command import run_docker
-from tests.engine_double import EngineDouble
-
-
-async def write_rollout(made: Cluster, state: RolloutState, old: int, new: int) -> None:
-    """Store the leader's verdict on a rollout of shop/web."""
-    key = ServiceKey("shop", "web")
-    verdict = RolloutVerdict(key, state, ServiceRevision(old), ServiceRevision(new))
-    await made.write(Put(keys.rollout_key(key), encode(verdict)))
+from tests.contract.docker_api.rollouts import write_rollout
+from tests.support.builders import a_service, a_slot, a_task
+from tests.support.fakes.recording_engine import EngineDouble
 
 
 async def inspect(path: str) -> tuple[str, str | None]:

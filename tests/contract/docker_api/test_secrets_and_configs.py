@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.contract.client.rig import cluster
+from tests.contract.docker_api.docker_cli import run_docker
+from tests.contract.docker_api.http_calls import call_api
 from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.test_query_parameters import call_api
-from tests.contract.docker_api.test_with_the_docker_command import run_docker
-from tests.engine_double import EngineDouble
+from tests.support.fakes.recording_engine import EngineDouble
 
 STACK = """
 version: "3.8"

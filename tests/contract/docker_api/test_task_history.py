@@ -20,11 +20,11 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import JobVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import LogLine, LogLines, LogStream
-from tests.builders import a_service, a_slot, a_task, node_id, task_id
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
+from tests.contract.docker_api.docker_cli import run_docker
 from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.test_with_the_docker_command import run_docker
-from tests.engine_double import EngineDouble
+from tests.support.builders import a_service, a_slot, a_task, node_id, task_id
+from tests.support.fakes.recording_engine import EngineDouble
 
 UPDATE = ("service", "update", "--no-resolve-image", "shop_web")
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from dray.model import UnhealthyAction
-from tests.builders import a_service
 from tests.contract.client.rig import cluster, project_of
+from tests.contract.docker_api.docker_cli import run_docker
 from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.test_with_the_docker_command import run_docker
+from tests.support.builders import a_service
 
 OPTIONS = ("--detach", "--no-resolve-image")
 

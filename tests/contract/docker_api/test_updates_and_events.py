@@ -27,12 +27,12 @@ from dray.model import (
 )
 from dray.templates.swarm import PlaceholderValues, expand_placeholders
 from dray.views import Service
-from tests.builders import a_service
 from tests.contract.client.rig import cluster, events, project_of
+from tests.contract.docker_api.docker_cli import docker, run_docker
+from tests.contract.docker_api.http_calls import reply
 from tests.contract.docker_api.rig import serving
-from tests.contract.docker_api.test_pass_through import reply
-from tests.contract.docker_api.test_with_the_docker_command import docker, run_docker
-from tests.engine_double import EngineDouble
+from tests.support.builders import a_service
+from tests.support.fakes.recording_engine import EngineDouble
 
 
 async def test_replicas_and_force_at_once(

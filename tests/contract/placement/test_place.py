@@ -33,7 +33,8 @@ from dray.scheduler.planning.placement import (
     build_placement_view,
     place,
 )
-from tests.builders import (
+from tests.contract.placement import oracle
+from tests.support.builders import (
     GIB,
     a_group,
     a_placement_node,
@@ -43,7 +44,6 @@ from tests.builders import (
     node_id,
     reserving,
 )
-from tests.contract.placement import oracle
 
 HUGE = 2**63 - 1  # the largest amount that the file format takes
 

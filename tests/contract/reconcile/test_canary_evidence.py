@@ -9,8 +9,7 @@ import pytest
 from dray.model import Health, PublishedPort, RequestCounts, TaskUsage
 from dray.scheduler.planning.reconcile import reconcile
 from dray.views import RolloutState
-from tests.builders import a_key
-from tests.contract.reconcile.test_canary import (
+from tests.contract.reconcile.canaries import (
     BLUE_GREEN,
     NEW,
     OLD,
@@ -21,6 +20,7 @@ from tests.contract.reconcile.test_canary import (
     step,
     verdict,
 )
+from tests.support.builders import a_key
 
 
 def observe(world, passed_s=0.0, *, ports=(80,), has_replied=False, health=Health.NONE):

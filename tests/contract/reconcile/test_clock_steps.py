@@ -12,9 +12,9 @@ from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
-from tests.builders import CLUSTER_ID, a_key, an_id
-from tests.contract.reconcile.test_jobs import a_job, end_all, ended, go_on, runs
+from tests.contract.reconcile.jobs import a_job, end_all, ended, go_on, runs
 from tests.contract.reconcile.world import World
+from tests.support.builders import CLUSTER_ID, a_key, an_id
 
 
 class Corrected(World):

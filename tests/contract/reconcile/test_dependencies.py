@@ -8,8 +8,8 @@ import pytest
 
 from dray.model import AttemptReport, AttemptState, Health, NodeCondition, ServiceRevision
 from dray.scheduler.store.core.records import RolloutVerdict
-from tests.builders import a_key
-from tests.contract.reconcile.test_one_shot import compose_world
+from tests.contract.reconcile.builders import compose_world
+from tests.support.builders import a_key
 
 HEALTHY = {"condition": "service_healthy"}
 COMPLETED = {"condition": "service_completed_successfully"}

@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 
 from dray.model import (
-    AttemptReport,
     AttemptState,
     FailureAction,
     Fault,
@@ -27,8 +26,9 @@ from dray.model import (
 from dray.scheduler.planning.reconcile import ActionReason, MoveTask, StopTask, reconcile
 from dray.scheduler.planning.reconcile.global_slots import NODE_RETURN_TIMEOUT_S
 from dray.scheduler.planning.reconcile.inputs.planning_context import ENGINE_UNRESPONSIVE_GRACE_S
-from tests.builders import a_container, a_key, a_record, a_service, node_id
+from tests.contract.reconcile.builders import change_service, report
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_container, a_key, a_record, a_service, node_id
 
 
 def settled(spec=None):
@@ -37,11 +37,6 @@ def settled(spec=None):
     world.settle()
     number = next(number for number, tasks in world.tasks.items() if tasks)
     return world, number, world.tasks[number][0]
-
-
-def report(world, task, state=AttemptState.RUNNING, health=Health.NONE):
-    """Let a task be reported in a state."""
-    world.attempts[task.task_id] = AttemptReport(task.task_id, 1, state, health)
 
 
 def start_successor(world, old, state=AttemptState.RUNNING, health=Health.STARTING):
@@ -242,13 +237,6 @@ def test_an_update_does_not_wait_for_a_node_without_an_engine():
     assert world.plan().actions == ()
     (create,) = plan_without_engine(world, number).actions
     assert create.service_revision == 2
-
-
-def change_service(world, spec):
-    """Store a service as the next revision."""
-    last = world.services[a_key()]
-    world.revisions[a_key(), last.revision] = last
-    world.services[a_key()] = a_record(spec, revision=last.revision + 1)
 
 
 def test_a_stop_first_rollback_keeps_the_task_that_start_first_has_kept():

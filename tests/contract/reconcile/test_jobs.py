@@ -8,75 +8,23 @@ import pytest
 
 from dray.model import (
     ONLY_BY_HAND,
-    AttemptReport,
-    AttemptState,
     JobRun,
     Overlap,
-    ServiceExtensions,
     ServiceMode,
     ServiceModeKind,
-    ServiceRecord,
 )
 from dray.names import SchedulerId
 from dray.scheduler.planning.jobs.runs import apply_run_options, build_run_service
 from dray.scheduler.planning.reconcile.jobs import RUN_HISTORY_MAX
 from dray.scheduler.store.core.keys import cron_key
-from dray.scheduler.store.core.records import CronVerdict, LeaderRecord, RunVerdict
+from dray.scheduler.store.core.records import CronVerdict, LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader, Snapshot
 from dray.views import RunOptions
-from tests.builders import CLUSTER_ID, a_key, a_record, a_service, an_id
+from tests.contract.reconcile.jobs import a_job, end_all, ended, go_on, runs, world_of
 from tests.contract.reconcile.world import World
+from tests.support.builders import CLUSTER_ID, a_key, a_record, a_service, an_id
 
-JOB = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
 MINUTE_S = 60.0
-
-
-def a_job(
-    overlap: Overlap = Overlap.SKIP, image: str = "dump:1", **changes: object
-) -> ServiceRecord:
-    """Return a job of every minute."""
-    told = {"schedule": "* * * * *", "overlap": overlap, **changes}
-    spec = a_service("dump", mode=JOB, image=image, dray=ServiceExtensions(**told))  # type: ignore[arg-type]
-    return replace(a_record(spec), created_unix_s=1_000.0)
-
-
-def world_of(record: ServiceRecord, nodes: int = 2) -> World:
-    """Return a world whose job was seen once, at 1,000 s."""
-    world = World.of(record, nodes=nodes)
-    world.carry_out(world.plan())
-    return world
-
-
-def runs(world: World) -> list[str]:
-    """Return the runs that are not over."""
-    return sorted(key.service for key in world.services if key.service != "dump")
-
-
-def ended(world: World) -> list[RunVerdict]:
-    """Return what is known of earlier runs, by number."""
-    found = [each for each in world.stored.values() if isinstance(each, RunVerdict)]
-    return sorted(found, key=lambda each: each.run.number)
-
-
-def end_all(world: World, exit_code: int = 0) -> None:
-    """Let every task end, and the plans see it."""
-    state = AttemptState.FAILED if exit_code else AttemptState.COMPLETED
-    for task in world.all_tasks():
-        world.attempts[task.task_id] = AttemptReport(
-            task.task_id,
-            1,
-            AttemptState.STOPPED if task.stop else state,
-            exit_code=exit_code,
-            started_unix_s=world.now_unix_s - 5,
-            since_unix_s=world.now_unix_s,
-        )
-    go_on(world)
-
-
-def go_on(world: World, rounds: int = 4) -> None:
-    """Carry out some plans."""
-    for _ in range(rounds):
-        world.carry_out(world.plan())
 
 
 def test_a_tick_is_one_run_and_nothing_else_is() -> None:

@@ -17,8 +17,8 @@ from dray.model import (
 )
 from dray.scheduler.planning.reconcile import MoveTask, StopTask
 from dray.scheduler.store.core.records import VolumePin
-from tests.builders import a_record, a_service, node_id
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_record, a_service, node_id
 
 FILES = (NetworkMount("/srv", "nfs4 files:/srv"),)
 OTHERS = (NetworkMount("/srv", "nfs4 others:/srv"),)

@@ -8,19 +8,11 @@ import pytest
 
 from dray.model import AttemptReport, AttemptState, ServiceMode, ServiceSpec
 from dray.scheduler.store.core.records import RolloutVerdict
-from tests.builders import a_key, a_record
-from tests.compose_views import project_of
+from tests.contract.reconcile.builders import compose_world
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_key, a_record
 
 COMPLETED = AttemptState.COMPLETED
-
-
-def compose_world(**services: dict[str, object]) -> World:
-    """Return a world that is asked for the services of a Compose file."""
-    config = {name: {"image": "app", **keys} for name, keys in services.items()}
-    result = project_of({"name": "shop", "services": config})
-    assert (result.deploy_errors, result.unsupported_keys) == ((), ())
-    return World.of(*(a_record(spec) for spec in result.project.services))
 
 
 def run(world: World, once: str, rounds: int = 12) -> list[str]:

@@ -15,9 +15,9 @@ from dray.model import (
     UpdateOrder,
     UpdatePolicy,
 )
-from tests.builders import a_key, a_record, a_service
-from tests.contract.reconcile.test_failover import change_service, report
+from tests.contract.reconcile.builders import change_service, report
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_key, a_record, a_service
 
 START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST, failure_action=FailureAction.ROLLBACK)
 STEPS = 40

@@ -25,7 +25,8 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
     reconcile,
 )
-from tests.builders import (
+from tests.contract.reconcile.world import Moves, World
+from tests.support.builders import (
     CountingIds,
     a_key,
     a_record,
@@ -37,7 +38,6 @@ from tests.builders import (
     reserving,
     task_id,
 )
-from tests.contract.reconcile.world import Moves, World
 
 START_FIRST = UpdatePolicy(order=UpdateOrder.START_FIRST)
 NOTHING_KNOWN = ObservedState()

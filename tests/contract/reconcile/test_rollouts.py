@@ -31,9 +31,9 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.views import RolloutState
-from tests.builders import a_key, a_record, a_service
-from tests.contract.reconcile.test_kinds import with_mount
+from tests.contract.reconcile.builders import with_mount
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_key, a_record, a_service
 
 
 def updated(world: World) -> list[int]:

@@ -32,8 +32,8 @@ from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import NodeVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import StoredVolume
-from tests.builders import a_key, a_record, a_service, node_id
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_key, a_record, a_service, node_id
 
 DOWN, READY = NodeCondition.DOWN, NodeCondition.READY
 DATA = VolumeKey("shop", "shop_data")

@@ -9,8 +9,8 @@ import pytest
 from dray.model import AttemptReport, AttemptState, NodeCondition, Overlap
 from dray.names import RequestId
 from dray.scheduler.store.core.keys import cron_key
-from tests.builders import a_key, an_id
-from tests.contract.reconcile.test_jobs import a_job, ended, runs, world_of
+from tests.contract.reconcile.jobs import a_job, ended, runs, world_of
+from tests.support.builders import a_key, an_id
 
 RETRY = {"restarts": 1, "next_attempt_unix_s": 9e9}
 STUCK = {

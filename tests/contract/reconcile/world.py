@@ -69,7 +69,9 @@ from dray.scheduler.store.core.records import (
     VolumePin,
 )
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from tests.builders import (
+from tests.contract.placement import oracle
+from tests.contract.reconcile.safety import check_plan
+from tests.support.builders import (
     EPOCH,
     CountingIds,
     a_node,
@@ -78,8 +80,6 @@ from tests.builders import (
     an_info,
     node_id,
 )
-from tests.contract.placement import oracle
-from tests.contract.reconcile.safety import check_plan
 
 __all__ = ["ROUNDS_MAX", "Moves", "World"]
 

@@ -29,10 +29,10 @@ from dray.node.runtime.interface import (
     Runtime,
     StartResult,
 )
-from tests.fakes.engine import FakeEngine, FakeProgram
-from tests.fakes.runtime import FakeRuntime
 from tests.lab import BUSYBOX, Host
 from tests.lab.registry import Registry
+from tests.support.fakes.engine import FakeEngine, FakeProgram
+from tests.support.fakes.runtime import FakeRuntime
 
 IMAGE = BUSYBOX.reference
 OUT, ERR = LogStream.STDOUT, LogStream.STDERR

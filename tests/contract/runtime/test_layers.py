@@ -13,7 +13,13 @@ from dray.node.features.images.feature import export_image, receive_image
 from dray.node.runtime.project_images import ProjectImages
 from dray.views import ImageIdentity, ImageLayers, ImageLookup
 from tests.contract.runtime.rig import Rig
-from tests.image_archives import build_image_files, compute_digests, pack, read_layers, stream
+from tests.support.image_archives import (
+    build_image_files,
+    compute_digests,
+    pack,
+    read_layers,
+    stream,
+)
 
 pytestmark = pytest.mark.parametrize(
     "real_engine", ["docker", "docker26", "containerd"], indirect=True, scope="package"

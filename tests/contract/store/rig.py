@@ -25,8 +25,8 @@ from dray.scheduler.store.interface import (
     Store,
     Txn,
 )
-from tests.fakes.store import MemoryData, MemoryStore
 from tests.lab.etcd import EtcdCluster
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 DEADLINE_S = 15.0  # for anything that should happen at once
 

@@ -9,7 +9,7 @@ from dray.access.secret_sources import SecretSources
 from dray.scheduler.features.projects.compose.conversion import convert_bundle
 from dray.scheduler.features.projects.compose.loader import BundleLoader
 from dray.views import SyncCredentials
-from tests.git_remotes import PASSWORD, GitRemote, serve_https
+from tests.support.servers.git import PASSWORD, GitRemote, serve_https
 
 
 @pytest.fixture

@@ -3,17 +3,19 @@
 import asyncio
 import contextlib
 import json
+import threading
 
 from dray.access.authority import CertificateAuthority
 from dray.clock import SystemClock
 from dray.model import StoreRevision
 from dray.scheduler.features.sync.feature import run_syncs
+from dray.scheduler.features.sync.git import GitLimits, open_repository
 from dray.scheduler.features.sync.worker import SyncContext
 from dray.scheduler.store.core.keys import LEADER_KEY
 from dray.scheduler.store.interface import Compare, CompareField
-from dray.views import SyncSpec, SyncState
+from dray.views import SyncCredentials, SyncSpec, SyncState
+from tests.contract.client.credentials import user
 from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
-from tests.contract.client.test_access import user
 
 FENCE = Compare(LEADER_KEY, CompareField.MOD_REVISION, StoreRevision(0))
 
@@ -116,3 +118,20 @@ async def sync_rig(remote, *, has_users=True):
         async with rig.client, rig.term:
             await rig.begin_term()
             yield rig
+
+
+def fetch(tmp_path, url, credentials=None, allowed_hosts=None, **limits):
+    """Return the files of `main`, and check that nothing stays on the disk."""
+    parent = tmp_path / "fetched"
+    try:
+        with open_repository(
+            SyncSpec(str(url)),
+            credentials or SyncCredentials(),
+            allowed_hosts=allowed_hosts,
+            parent=parent,
+            limits=GitLimits(**limits),
+            cancelled=threading.Event(),
+        ) as repository:
+            return repository.fetch_files(repository.read_head())
+    finally:
+        assert not list(parent.glob("*"))

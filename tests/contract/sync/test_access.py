@@ -14,11 +14,11 @@ from dray.scheduler.features.sync.webhooks import WebhookServer
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.interface import Put
 from dray.views import Quota, Role, SyncCredentials, SyncSpec, SyncState, User
-from tests.builders import a_service
 from tests.contract.client.rig import DEADLINE_S
-from tests.contract.client.test_secrets_keys import following, sealed_anew
+from tests.contract.client.secrets_keys import following, sealed_anew
 from tests.contract.sync.rig import FENCE, compose, run_in_background, sync_rig
-from tests.git_remotes import PASSWORD
+from tests.support.builders import a_service
+from tests.support.servers.git import PASSWORD
 
 pytestmark = pytest.mark.usefixtures("loader_in_thread")
 TEAM = User("team", Role.DEPLOYER, ("shop*",))

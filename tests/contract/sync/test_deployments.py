@@ -16,11 +16,11 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import RolloutVerdict, ScalingVerdict
 from dray.scheduler.store.interface import Put
 from dray.views import RolloutState, SyncCredentials, SyncSpec, SyncState
-from tests.builders import a_key, a_service, a_slot, a_task, an_id
+from tests.contract.client.commands import run_command
 from tests.contract.client.rig import project_of, running, with_nodes
-from tests.contract.client.test_commands import typed
 from tests.contract.sync.rig import compose, sync_rig
-from tests.fakes.sops import encrypt, install_fake_sops
+from tests.support.builders import a_key, a_service, a_slot, a_task, an_id
+from tests.support.fakes.sops import encrypt, install_fake_sops
 
 pytestmark = pytest.mark.usefixtures("loader_in_thread")
 WEB = a_key("web")
@@ -269,20 +269,20 @@ async def test_commands(remote):
     """Add, pause, resume, run, list and remove, with the commit in the history."""
     async with sync_rig(remote, has_users=False) as rig:
         commit = (await rig.commit(compose(1)))[:8]
-        status, out, _ = await typed(rig.made, "sync", "add", str(remote.directory))
+        status, out, _ = await run_command(rig.made, "sync", "add", str(remote.directory))
         assert (status, out.splitlines()[-1]) == (0, f"shop: synced (commit {commit})")
-        assert f"commit {commit}" in (await typed(rig.made, "history", "shop/web"))[1]
-        await typed(rig.made, "sync", "pause", "shop")
+        assert f"commit {commit}" in (await run_command(rig.made, "history", "shop/web"))[1]
+        await run_command(rig.made, "sync", "pause", "shop")
         await rig.commit(compose(2))
         with pytest.raises(FailedPrecondition):
             await rig.run()
-        assert "paused" in (await typed(rig.made, "sync", "ls"))[1]
-        await typed(rig.made, "sync", "resume", "shop")
+        assert "paused" in (await run_command(rig.made, "sync", "ls"))[1]
+        await run_command(rig.made, "sync", "resume", "shop")
         await rig.wait()
         await rig.commit({"compose.yaml": None})
-        status, _, err = await typed(rig.made, "sync", "run", "shop")
+        status, _, err = await run_command(rig.made, "sync", "run", "shop")
         assert (status, "compose.yaml was deleted" in err) == (1, True)
-        _, _, err = await typed(rig.made, "sync", "run", "--force", "shop")
+        _, _, err = await run_command(rig.made, "sync", "run", "--force", "shop")
         assert "--force is not retried" in err
-        await typed(rig.made, "sync", "rm", "shop")
+        await run_command(rig.made, "sync", "rm", "shop")
         assert (rig.snapshot.syncs, rig.images) == ({}, {"web": "app:2"})

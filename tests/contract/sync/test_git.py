@@ -1,32 +1,14 @@
 """What reaches git, and the limits that it runs with."""
 
 import random
-import threading
 from dataclasses import replace
 
 import pytest
 
 from dray.errors import FailedPrecondition, InvalidRequest, ResourceExhausted, Unavailable
 from dray.scheduler.features.sync.core.remote import check_sync
-from dray.scheduler.features.sync.git import GitLimits, open_repository
 from dray.views import SyncCredentials, SyncSpec
-
-
-def fetch(tmp_path, url, credentials=None, allowed_hosts=None, **limits):
-    """Return the files of `main`, and check that nothing stays on the disk."""
-    parent = tmp_path / "fetched"
-    try:
-        with open_repository(
-            SyncSpec(str(url)),
-            credentials or SyncCredentials(),
-            allowed_hosts=allowed_hosts,
-            parent=parent,
-            limits=GitLimits(**limits),
-            cancelled=threading.Event(),
-        ) as repository:
-            return repository.fetch_files(repository.read_head())
-    finally:
-        assert not list(parent.glob("*"))
+from tests.contract.sync.rig import fetch
 
 
 def test_unusable_files_are_omitted(remote, tmp_path):

@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 from tests.e2e.cluster import API_PORT, DRAY, Cluster, cluster_on
 from tests.lab import Host
 from tests.lab.etcd import EtcdCluster

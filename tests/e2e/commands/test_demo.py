@@ -21,7 +21,7 @@ DEMO_LIMIT_S = 240.0  # on a busy machine; a quiet one needs less than 60
 def test_the_demo_runs_to_its_end() -> None:
     """A project comes up on a new machine, heals, scales, goes down, and leaves nothing."""
     done = subprocess.run(
-        [sys.executable, "-m", "tests.demo"],
+        [sys.executable, "-m", "tests.tools.demo"],
         capture_output=True,
         text=True,
         timeout=DEMO_LIMIT_S,
@@ -39,7 +39,7 @@ def test_the_demo_runs_to_its_end() -> None:
 def test_the_demo_refuses_bad_input() -> None:
     """A flag that it does not have is a usage error that shows those it has."""
     done = subprocess.run(
-        [sys.executable, "-m", "tests.demo", "--hosts", "3"],
+        [sys.executable, "-m", "tests.tools.demo", "--hosts", "3"],
         capture_output=True,
         text=True,
         timeout=DEMO_LIMIT_S,

@@ -7,9 +7,9 @@ from typing import Final
 
 import pytest
 
-from tests import not_linux
 from tests.e2e.cluster import Cluster
 from tests.lab.bundle import find_python
+from tests.support import not_linux
 
 COMPOSE: Final = """
 name: shop

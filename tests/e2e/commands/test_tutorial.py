@@ -18,7 +18,7 @@ import pytest
 
 from dray.cluster import ingress
 from tests.e2e.cluster import Failed
-from tests.e2e.machines import Machines, machines
+from tests.e2e.hosts import Machines, machines
 from tests.lab.fixtures import LabFactory
 from tests.lab.images import Image, program_files
 from tests.lab.process import SYSTEM_PATH

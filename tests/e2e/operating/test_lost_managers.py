@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 from tests.e2e.cluster import Failed
-from tests.e2e.machines import Machines, machines
+from tests.e2e.hosts import Machines, machines
 from tests.lab import Host
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for

@@ -7,7 +7,7 @@ import itertools
 import pytest
 
 from tests.e2e.encryption import capture, deploy_from, reaches, traffic
-from tests.e2e.machines import TOKEN, machines
+from tests.e2e.hosts import TOKEN, machines
 from tests.lab.sites import Router
 from tests.lab.wait import wait_for
 

@@ -6,7 +6,7 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.machines import Machines, machines, wait_for_tunnels
+from tests.e2e.hosts import Machines, machines, wait_for_tunnels
 from tests.lab import Lab
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for

@@ -16,7 +16,7 @@ from typing import Any, Final
 import pytest
 
 from tests.e2e.cluster import API_PORT, DRAY
-from tests.e2e.machines import TOKEN, Machines, machines
+from tests.e2e.hosts import TOKEN, Machines, machines
 from tests.lab import Host, Lab
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for

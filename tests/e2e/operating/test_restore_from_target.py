@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.machines import machines
+from tests.e2e.hosts import machines
 from tests.lab.fixtures import LabFactory
 from tests.lab.wait import wait_for
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.machines import machines
+from tests.e2e.hosts import machines
 from tests.lab import Host
 from tests.lab.etcd import EtcdCluster
 from tests.lab.fixtures import LabFactory

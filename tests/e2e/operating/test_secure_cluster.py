@@ -10,7 +10,7 @@ import pytest
 
 from dray.scheduler.features.cluster_backups.feature import BackupConfig, backup_command
 from tests.e2e.cluster import Failed
-from tests.e2e.machines import Machines, machines
+from tests.e2e.hosts import Machines, machines
 from tests.lab import Host, Lab
 from tests.lab.bundle import find_python
 from tests.lab.fixtures import LabFactory

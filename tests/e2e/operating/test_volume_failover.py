@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.machines import block_direct_transfers, list_daemons, machines
+from tests.e2e.hosts import block_direct_transfers, list_daemons, machines
 from tests.lab.wait import wait_for
 
 COMPOSE: Final = """

@@ -1,4 +1,7 @@
-"""Engines run what a file says after each edit of it. More: `python -m tests.edits --engine`."""
+"""Engines run what a file says after each edit of it.
+
+`python -m tests.support.compose_edits --engine` tries more edits.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from tests.e2e.cluster import cluster_on
-from tests.edits.engines import run_edits_on
 from tests.lab.etcd import EtcdCluster
 from tests.lab.fixtures import LabFactory
+from tests.support.compose_edits.engines import run_edits_on
 
 EDITS = 20
 

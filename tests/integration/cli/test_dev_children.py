@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.dev.cluster import create_supervisor
+from dray.cli.workflows.dev.cluster import create_supervisor
 from dray.errors import FailedPrecondition
 from dray.host.supervision.daemons import Program
 from dray.retry import Backoff

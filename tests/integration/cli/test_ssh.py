@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.remote import ssh
-from dray.cli.remote.core.facts import parse_facts
-from dray.cli.remote.ssh import SshSession
+from dray.cli.workflows.remote import ssh
+from dray.cli.workflows.remote.core.facts import parse_facts
+from dray.cli.workflows.remote.ssh import SshSession
 from dray.errors import FailedPrecondition, Unavailable
-from tests.restic_targets import run_sshd
+from tests.support.servers.restic import run_sshd
 
 
 @pytest.fixture

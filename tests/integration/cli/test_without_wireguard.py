@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.e2e.machines import machines
+from tests.e2e.hosts import machines
 
 
 @pytest.mark.timeout(300)

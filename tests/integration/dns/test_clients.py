@@ -19,8 +19,8 @@ from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.resolv_conf import render_container_resolv_conf
 from dray.node.dns.core.zone import DnsClient, ZoneConfig
 from dray.node.dns.nameserver import DnsServer
-from tests.dns_upstream import Upstream, an_upstream
-from tests.dns_world import HOME, RANGES, WEB, World, an_asker, an_endpoint, node_id
+from tests.support.clusters.dns import HOME, RANGES, WEB, World, an_asker, an_endpoint, node_id
+from tests.support.fakes.dns_upstream import Upstream, an_upstream
 
 HOST = "127.0.85.1"  # port 53 of it: a resolv.conf has no place for another one
 OTHER = "127.0.85.2"

@@ -25,8 +25,9 @@ from dray.node.dns.core.zone import HOST_CLIENT, ZoneConfig
 from dray.node.dns.forward import PENDING_PER_CLIENT_MAX
 from dray.node.dns.nameserver import DnsServer, yield_to_queries
 from dray.node.dns.sockets import bind_udp_sockets
-from tests.dns_upstream import Manner, Upstream, an_upstream
-from tests.dns_world import (
+from tests.lab.ports import free_port
+from tests.lab.wait import until
+from tests.support.clusters.dns import (
     HOME,
     RANGES,
     WEB,
@@ -37,8 +38,7 @@ from tests.dns_world import (
     query_bytes,
     texts,
 )
-from tests.lab.ports import free_port
-from tests.lab.wait import until
+from tests.support.fakes.dns_upstream import Manner, Upstream, an_upstream
 
 HOST = "127.0.83.1"
 SHOP_CLIENT = "127.0.83.11"

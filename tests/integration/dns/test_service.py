@@ -23,12 +23,14 @@ import structlog
 from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.errors import FailedPrecondition, InvalidRequest, Unavailable
-from dray.model import FactView, FaultKind, Health, MemberState
+from dray.model import FaultKind, Health, MemberState
 from dray.node.dns.core.config import ServerConfig
 from dray.node.dns.core.zone import ZoneConfig
 from dray.node.dns.service import NodeDns
 from dray.views import DnsQuery
-from tests.dns_world import (
+from tests.integration.dns.view_source import Source
+from tests.lab.wait import until
+from tests.support.clusters.dns import (
     HOME,
     RANGES,
     WEB,
@@ -39,37 +41,11 @@ from tests.dns_world import (
     query_bytes,
     texts,
 )
-from tests.lab.wait import until
 
 HOST = "127.0.84.1"
 CLIENT = "127.0.84.11"
 LIMIT_S = 10.0
 LOOK_AGAIN_S = 0.01
-
-
-class Source:
-    """Gossip, as far as the name server knows it: a world whose changes are announced."""
-
-    def __init__(self, world: World) -> None:
-        self.world = world
-        self._changed = asyncio.Condition()
-        self._view: FactView = world.view()
-
-    def view(self) -> FactView:
-        """Return the newest view that was announced."""
-        return self._view
-
-    async def wait_view(self, after_sequence: int) -> FactView:
-        """Return a newer view, once there is one."""
-        async with self._changed:
-            await self._changed.wait_for(lambda: self._view.sequence > after_sequence)
-            return self._view
-
-    async def announce(self) -> None:
-        """Let the world of now be the newest view."""
-        async with self._changed:
-            self._view = self.world.view()
-            self._changed.notify_all()
 
 
 def a_service(source: Source, *, host: str = HOST, port: int = 0, conf: Path) -> NodeDns:
@@ -203,7 +179,7 @@ ORPHAN = """
 import asyncio, sys
 from pathlib import Path
 sys.path.insert(0, sys.argv[1])
-from tests.dns_world import World
+from tests.support.clusters.dns import World
 from tests.integration.dns.test_service import Source, a_service
 
 async def main():

@@ -13,9 +13,9 @@ import pytest
 
 from dray.bundle.builder import go_toolchain
 from dray.bundle.builder.workspace import BuildError, Workspace
-from dray.cli.remote.bundles import resolve_bundles
+from dray.cli.workflows.remote.bundles import resolve_bundles
 from dray.errors import InvalidRequest, Unavailable, UsageError
-from tests.unit.cli.test_remote import make_bundle
+from tests.unit.cli.bundles import make_bundle
 
 
 @pytest.fixture

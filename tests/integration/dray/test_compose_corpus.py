@@ -16,7 +16,7 @@ from dray.compose import LoadRequest, Rejected
 from dray.compose.canonical.shape import json_view
 from dray.compose.parse.tree import strip_marks
 from dray.files import DiskFiles
-from tests.compose_cases.files import canonicalise
+from tests.support.compose_cases.files import canonicalise
 
 _CORPUS: Final = Path(__file__).parents[4] / "shared" / "compose"
 _SECONDS_MAX: Final = 5.0

@@ -31,8 +31,8 @@ from dray.tls import (
     server,
     server_options,
 )
-from tests.certificates import Authority
 from tests.integration.dray.echo import ECHO, HANG, SERVICE, add_echo
+from tests.support.certificates import Authority
 
 ANSWER_S: Final = 10.0  # bound of every call here; an answer takes milliseconds
 NOTICED_S: Final = 8.5  # 5 s of silence, 2 s for the ping's answer, 1.5 s for a busy machine

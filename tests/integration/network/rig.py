@@ -45,10 +45,10 @@ from dray.names import NodeId, TaskId, id_text
 from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.interfaces import AttachRefused, NetworkConfig, NetworkPeer, TaskNetworkAttachment
 from dray.node.network.core.ipam import gateway_address_of
-from tests import guard, machine
 from tests.integration.network.driver import packed, unpacked
 from tests.lab import BUSYBOX, Host, Lab, Process, wait_for
 from tests.lab.fixtures import kept_lab
+from tests.support.plugins import guard, host_resources
 
 RANGE, VIPS = "10.192.0.0/11", "10.224.0.0/16"
 PORT = 7000
@@ -517,7 +517,7 @@ def kept_cluster(
     watch = config.stash[guard.GUARD_KEY]
     with kept_lab(config, 3, releases=releases) as lab, cluster_of(lab, networks) as cluster:
 
-        def is_ours(thing: machine.Thing) -> bool:
+        def is_ours(thing: host_resources.Thing) -> bool:
             number = thing.identity.partition(":")[0]
             return thing.kind == "process" and int(number) in cluster.own_processes()
 

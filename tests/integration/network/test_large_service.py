@@ -16,8 +16,8 @@ from dray.node.network.balancer import LoadBalancerTable
 from dray.node.network.core.table.ruleset import SHARED_PLACES_MAX
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaims
-from tests.dns_world import HOME, WEB, World, an_endpoint, node_id
 from tests.lab.inside import CLONE_NEWNET, unshare
+from tests.support.clusters.dns import HOME, WEB, World, an_endpoint, node_id
 from tests.unit.node.network.builders import LAYOUT, VIP, facts
 
 HOST = "192.0.2.1"

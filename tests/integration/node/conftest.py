@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.caddy_proxy import DEBIAN_CADDY
+from tests.support.servers.caddy import DEBIAN_CADDY
 
 
 @pytest.fixture

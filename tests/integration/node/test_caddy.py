@@ -19,8 +19,8 @@ from dray.cluster.node_messages import IngressConfig, IngressTarget
 from dray.model import IngressRoute, IngressScheme
 from dray.node.features.ingress.core import caddy
 from dray.node.features.ingress.core.requests import RequestCounter
-from tests.builders import task_id
-from tests.caddy_proxy import SERVICE, run_proxy
+from tests.support.builders import task_id
+from tests.support.servers.caddy import SERVICE, run_proxy
 
 PASSWORD: Final = "$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW"  # of "secret"
 UPGRADED: Final = (

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 
 from dray.access.authority import generate_private_key, private_key_to_pem
 from dray.cluster.node_messages import IngressCertificate, IngressConfig
-from tests.caddy_proxy import run_proxy
+from tests.support.servers.caddy import run_proxy
 
 
 def sign_certificate(serial, *names):

@@ -3,41 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 import pytest
 
 from dray.cli.views.access_log import AccessLogFormatter
-from dray.cluster.node_messages import IngressConfig, IngressTarget
-from dray.model import IngressRoute, IngressScheme
 from dray.node.features.ingress.core import caddy
 from dray.views import LogLine, RouteStatus
-from tests.builders import a_slot, task_id
-from tests.caddy_proxy import SERVICE, Message, Replica, run_proxy, send_request
+from tests.integration.node.caddy_routes import (
+    BALANCER,
+    CLIENT,
+    REPLICA,
+    behind_balancer,
+    forwarded_values,
+)
 from tests.lab.ports import free_port
+from tests.support.builders import a_slot, task_id
+from tests.support.servers.caddy import SERVICE, Replica, run_proxy, send_request
 
-BALANCER: Final = "127.0.0.9"
-CLIENT: Final = "198.51.100.7"
-REPLICA: Final = "127.0.0.2"
 BY_HTTPS: Final = "X-Forwarded-Proto: https"
-
-
-def behind_balancer(port: int, **options) -> IngressConfig:
-    """Return a configuration with HTTPS and HTTP routes that trusts `BALANCER`."""
-    routes = (
-        IngressRoute("a.test", port, "/app", redirect_from=("www.a.test",)),
-        IngressRoute("b.test", port, scheme=IngressScheme.HTTP, redirect_from=("www.b.test",)),
-    )
-    targets = tuple(IngressTarget(SERVICE, REPLICA, route) for route in routes)
-    config = IngressConfig(targets, thumbprint="key", trusted_proxies=(f"{BALANCER}/32",))
-    return replace(config, **options)
-
-
-def forwarded_values(request: Message) -> tuple[str, ...]:
-    """Return the client's address, scheme and host, as the service got them."""
-    return tuple(request.headers[f"x-forwarded-{name}"] for name in ("for", "proto", "host"))
 
 
 async def test_services_get_the_client_that_a_trusted_proxy_saw(

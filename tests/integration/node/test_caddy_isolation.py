@@ -13,8 +13,8 @@ from dray.daemon.log import get_logger
 from dray.model import IngressRoute, IngressScheme, ServiceKey
 from dray.node.features.ingress import proxy as proxy_module
 from dray.node.features.ingress.core import caddy
-from tests.caddy_proxy import listen_on_loopback, run_caddy, send_request, wait_until
 from tests.lab.ports import free_port
+from tests.support.servers.caddy import listen_on_loopback, run_caddy, send_request, wait_until
 
 USERS = (("bob", "$2a$14$Zkx19XLiW6VYouLHR5NmfOFU0z2GTNmpkT/5qqR7hx4IjWJPDhjvG"),)
 

@@ -9,20 +9,13 @@ from typing import Final
 
 import pytest
 
-from dray.cluster.node_messages import IngressConfig, IngressTarget
-from dray.model import IngressRoute, IngressScheme
+from dray.cluster.node_messages import IngressConfig
 from dray.node.features.ingress.core import caddy
-from tests.caddy_proxy import SERVICE, Replica, run_proxy, send_request, wait_until
+from tests.integration.node.caddy_routes import UNUSED_VIP, one_route
 from tests.lab.ports import free_port
+from tests.support.servers.caddy import Replica, run_proxy, send_request, wait_until
 
 ADDRESSES: Final = ("127.0.0.2", "127.0.0.3", "127.0.0.4", "127.0.0.5")
-UNUSED_VIP: Final = "127.0.0.99"
-
-
-def one_route(port: int, wait_s: int = 30, vip: str = UNUSED_VIP, **options) -> IngressConfig:
-    """Return a configuration with the route http://b.test."""
-    route = IngressRoute("b.test", port, scheme=IngressScheme.HTTP, **options)
-    return IngressConfig((IngressTarget(SERVICE, vip, route, wait_s),))
 
 
 @pytest.mark.parametrize(

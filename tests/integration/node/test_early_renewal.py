@@ -22,8 +22,8 @@ from dray.node.session.calls import renew_overdue_leases
 from dray.node.system.files import lock_directory
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.store.interface import Compare, CompareField
-from tests.builders import CLUSTER_ID, a_slot, a_task, an_id, node_id, task_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import CLUSTER_ID, a_slot, a_task, an_id, node_id, task_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 SNAPSHOT = SimpleNamespace(
     cluster=SimpleNamespace(cluster_id=CLUSTER_ID), nodes={}, node_verdicts={}

@@ -17,8 +17,8 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Put
 from dray.tls import client_channel
-from tests.builders import CLUSTER_ID, an_id, an_info, node_id
-from tests.integration.node.test_streams import Node, leading, listening, term
+from tests.integration.node.leader import Node, leading, listening, term
+from tests.support.builders import CLUSTER_ID, an_id, an_info, node_id
 
 
 def _info(boot_id: str, life: int) -> state_pb2.NodeInfo:

@@ -5,11 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import random
 import tarfile
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -19,7 +16,6 @@ import pytest
 from dray.addresses import HostPort
 from dray.clock import SystemClock
 from dray.cluster.node_messages import OpenRelay, PullProgress
-from dray.daemon.log import get_logger
 from dray.errors import NotFound
 from dray.model import (
     Assignment,
@@ -27,73 +23,29 @@ from dray.model import (
     Epoch,
     Member,
     MemberState,
-    NodeCapacity,
-    NodeInfo,
-    NodeUsage,
-    Platform,
     ReachKind,
     StoreRevision,
-    TaskUsage,
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, id_text
-from dray.node.agent.agent import Agent, AgentDependencies, AgentSettings
-from dray.node.agent.disk.data_directory import DataDirectory
-from dray.node.agent.null_adapters import EmptyView, NullDiscovery, SingleDockerNetwork
-from dray.node.agent.tasks.contents import ContentFileStore
-from dray.node.certificate.files import CertificateStore
-from dray.node.features.images.feature import declare_images
-from dray.node.features.monitoring.feature import _serve_usage
-from dray.node.features.volumes.feature import _serve_copy_to
-from dray.node.resources.core.usage_history import UsageRecorder
+from dray.node.agent.null_adapters import EmptyView, NullDiscovery
 from dray.node.runtime.core.volumes import LABEL_VOLUME_CLUSTER
 from dray.node.runtime.interface import PullProgress as Progress
 from dray.node.session import relays as relay_module
-from dray.node.session.relays import RelayServer
-from dray.node.session.reports import StatusReporter
-from dray.node.session.stream import Session, SessionDependencies, SessionSettings
-from dray.node.system.faults import FaultRegistry
-from dray.node.transfer.transport import Transport
 from dray.scheduler.leader.leadership import SchedulerLeadership
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.interface import Delete, Put
 from dray.views import CopyOptions, ImageFetch, StorageRemoval, TaskTarget, UsageHistory, UsageQuery
-from tests.builders import CLUSTER_ID, a_key, a_record, a_service, a_slot, a_task, task_id
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.integration.node.test_streams import EPOCH, Cluster, listening, term
+from tests.integration.node.leader import EPOCH, Cluster, listening, term
+from tests.integration.node.session_daemon import Daemon, daemon
 from tests.lab.wait import until
-from tests.node_agent import Contents
+from tests.support.builders import CLUSTER_ID, a_key, a_record, a_service, a_slot, a_task, task_id
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 WAIT_S = 20.0
-CAPACITY = NodeCapacity(2000, 1024**3)
-
-
-class Figures:
-    """Measures nothing."""
-
-    def capacity(self) -> NodeCapacity:
-        """Return what the machine has."""
-        return CAPACITY
-
-    def node_usage(self) -> NodeUsage:
-        """Return what the machine uses."""
-        return NodeUsage(memory_bytes=77)
-
-    def task_usages(self) -> tuple[TaskUsage, ...]:
-        """Return nothing."""
-        return ()
-
-
-@dataclass
-class Daemon:
-    """A node with its session, on the fake engine."""
-
-    session: Session
-    agent: Agent
-    faults: FaultRegistry
 
 
 @contextlib.asynccontextmanager
@@ -127,65 +79,6 @@ class Witness(NullDiscovery):
         """Return that it is silent."""
         target = NodeId(LEADERS_HOST)
         return (WitnessEvidence(NodeId(id_text(b"n" * 16)), target, 1, ReachKind.SILENT, 2.0),)
-
-
-@contextlib.asynccontextmanager
-async def daemon(
-    folder: Path,
-    engine: FakeEngine,
-    addresses: tuple[HostPort, ...],
-    discovery: NullDiscovery | None = None,
-    clock: SystemClock | None = None,
-    certificate: CertificateStore | None = None,
-) -> AsyncIterator[Daemon]:
-    """Run a node's agent and session; its end says goodbye."""
-    disk, clock, log = DataDirectory(folder), clock or SystemClock(), get_logger("node")
-    identity = await asyncio.to_thread(disk.open, lambda: id_text(b"n" * 16), clock.unix_s())
-    config = await asyncio.to_thread(disk.read_config)
-    runtime, faults = FakeRuntime(engine), FaultRegistry(clock, log)
-    discovery = discovery or NullDiscovery()
-    contents = ContentFileStore(Contents(), folder, folder / "run")
-    agent = Agent(
-        AgentSettings(identity.node_id, "n1", "127.0.0.1"),
-        AgentDependencies(disk, runtime, SingleDockerNetwork(), discovery, contents, clock, log),
-    )
-    await agent.load_stored_state()
-
-    def info(life: int) -> NodeInfo:
-        return NodeInfo(
-            identity.node_id, "n1", life, "boot", "0.1.0", "127.0.0.1", 7401, Platform(), "24",
-            CAPACITY,
-        )  # fmt: skip
-
-    settings = SessionSettings(addresses, certificate)
-    transport = Transport("127.0.0.1", clock)
-    relays = RelayServer(settings, replace(identity, cluster_id=CLUSTER_ID), transport, clock, log)
-    monitor = SimpleNamespace(usage_recorder=UsageRecorder())
-    node = SimpleNamespace(agent=agent, runtime=runtime, host_monitor=monitor)
-    handlers = {**declare_images().relays, "copy_to": _serve_copy_to, "usage": _serve_usage}
-    relays.handlers = {purpose: partial(serve, node) for purpose, serve in handlers.items()}
-    parts = SessionDependencies(
-        disk,
-        agent,
-        discovery,
-        StatusReporter(agent, discovery, runtime, Figures(), faults, clock),
-        faults,
-        clock,
-        random.Random(1),
-        log,
-        info,
-        open_relay=relays.open,
-    )
-    session = Session(settings, parts, identity, config)
-    tasks = [asyncio.create_task(each.run()) for each in (session, agent, relays)]
-    try:
-        yield Daemon(session, agent, faults)
-    finally:
-        for task in tasks:
-            task.cancel()
-            await asyncio.wait({task})
-        await runtime.close()
-        await asyncio.to_thread(disk.close)
 
 
 async def assign(cluster: Cluster, daemon: Daemon, *numbers: int) -> None:

@@ -15,8 +15,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.cli.exit_status import UsageError
-from dray.cli.storage import volume_copies
+from dray.cli.base.exit_status import UsageError
+from dray.cli.workflows.storage import volume_copies
 from dray.daemon.log import get_logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.model import VolumeSpec
@@ -27,10 +27,10 @@ from dray.node.volumes.transfers import VolumeTransfers
 from dray.node.volumes.tree import FileTree, write_chattr_flags
 from dray.scheduler.features.volumes.steps.transfers import compare_copies
 from dray.views import CopyOptions, TaskTarget, VolumeTarget
-from tests.builders import CLUSTER_ID
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
 from tests.integration.node.volume_files import describe, fill, fill_deep
+from tests.support.builders import CLUSTER_ID
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 FIRST, SECOND = VolumeTarget("n1", "data", "shop"), VolumeTarget("n2", "data", "shop")
 

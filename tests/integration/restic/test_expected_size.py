@@ -4,7 +4,7 @@ import os
 
 from dray.cluster.backup_jobs import BackupSource
 from dray.node.features.volumes.backups.save import find_expected_bytes, measure_directory
-from tests.restic_targets import create_repository, open_repository, run
+from tests.support.servers.restic import create_repository, open_repository, run
 
 
 def test_a_backup_without_a_size_tag_is_measured_like_its_volume(tmp_path):

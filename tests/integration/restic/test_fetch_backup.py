@@ -8,7 +8,7 @@ import pytest
 
 from dray.cli.commands.cluster import restore_state
 from dray.errors import NotFound, UsageError
-from tests.restic_targets import PASSWORD, create_repository, open_repository, run
+from tests.support.servers.restic import PASSWORD, create_repository, open_repository, run
 
 
 def test_the_newest_backup_is_fetched_unless_clusters_share_the_target(tmp_path, monkeypatch):

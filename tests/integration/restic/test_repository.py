@@ -13,7 +13,7 @@ import pytest
 
 from dray.restic import output, process, runner
 from dray.utils.pidfd import open_process
-from tests.restic_targets import (
+from tests.support.servers.restic import (
     PASSWORD,
     TAGS,
     TUNNEL,
@@ -257,7 +257,7 @@ def test_cancellation_removes_the_lock(tmp_path, target, endless_volume, sshd):
 def test_restic_is_isolated_and_dies_with_its_parent(tmp_path, target, endless_volume):
     """It sees neither the password in its arguments nor the daemon's variables."""
     code = (
-        "import sys, pathlib; from tests.restic_targets import *\n"
+        "import sys, pathlib; from tests.support.servers.restic import *\n"
         "work, target, volume = map(pathlib.Path, sys.argv[1:])\n"
         "run(back_up(open_repository(work, target), volume, on_progress=print))"
     )

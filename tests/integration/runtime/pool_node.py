@@ -22,8 +22,8 @@ from dray.node.volumes.pool.runtime import PoolRuntime
 from dray.node.volumes.pool.store import ReplicaStore
 from dray.node.volumes.transfers import VolumeTransfers
 from tests.contract.runtime.rig import DockerRig, FakeRig, Program, ended
-from tests.fakes.engine import FakeProgram
 from tests.lab import Host
+from tests.support.fakes.engine import FakeProgram
 
 MIB = 1024**2
 CLUSTER_ID = ClusterId("c" * 26)

@@ -31,7 +31,7 @@ from dray.node.runtime.docker.core.storage import labelled_volume_name
 from dray.node.runtime.interface import ContainerNetwork
 from tests.lab import BUSYBOX, Host
 from tests.lab.images import Image, image_archive
-from tests.node_agent import CLUSTER, Rig, a_task, an_entry
+from tests.support.clusters.node_agent import CLUSTER, Rig, a_task, an_entry
 
 S = AttemptState
 NEVER = RestartPolicy(RestartCondition.NONE)

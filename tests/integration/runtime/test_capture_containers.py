@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sqlite3
-from collections.abc import Callable
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -21,12 +19,12 @@ from dray.model import (
     Mount,
     MountKind,
 )
-from dray.node.runtime.interface import Container
 from dray.node.volumes.capture import CaptureSource, PauseRegistry, capture_directories
-from dray.node.volumes.capture.freezer import find_cgroup, start_freezer
+from dray.node.volumes.capture.freezer import start_freezer
 from tests.contract.runtime.rig import IMAGE, OBEYS, DockerRig, Program, running
-from tests.fakes.engine import FakeProgram
-from tests.node_agent import Rig, a_task, an_entry
+from tests.integration.runtime.cgroups import find_cgroup_from_outside, wait_until
+from tests.support.clusters.node_agent import Rig, a_task, an_entry
+from tests.support.fakes.engine import FakeProgram
 
 CAPTURES = 2
 # The programs of this machine, for a container of busybox.
@@ -50,22 +48,6 @@ while True:
         db.execute("update account set balance = balance + ? where rowid = ?", (amount, row))
     db.execute("commit")
 """
-
-
-def find_cgroup_from_outside(container: Container) -> str | None:
-    """Translate the process id, which is that of the lab host's namespace."""
-    for path in Path("/proc").glob("[0-9]*/cgroup"):
-        with contextlib.suppress(OSError):
-            if container.container_id in path.read_text():
-                return find_cgroup(replace(container, pid=int(path.parent.name)))
-    return None
-
-
-async def wait_until(holds: Callable[[], object]) -> None:
-    """Poll a blocking condition."""
-    async with asyncio.timeout(40):
-        while not await asyncio.to_thread(holds):
-            await asyncio.sleep(0.05)
 
 
 def check_accounts(path: Path) -> None:

@@ -44,7 +44,7 @@ from dray.node.runtime.interface import (
 )
 from tests.contract.runtime.rig import IMAGE, DockerRig, running
 from tests.unit.node.runtime.create_request_rows import ROWS
-from tests.unit.node.runtime.test_create_request import made
+from tests.unit.node.runtime.create_requests import made
 
 
 def maximal_spec(volume: str) -> ContainerSpec:

@@ -53,9 +53,9 @@ from tests.contract.runtime.rig import (
     ended,
     running,
 )
-from tests.fakes.engine import FakeProgram
 from tests.lab import Host
 from tests.lab.registry import Registry
+from tests.support.fakes.engine import FakeProgram
 
 SILENCE_MAX_S = 1.0
 CHILD = FakeProgram()  # these programs run on the real engine only

@@ -45,12 +45,12 @@ from dray.model import (
 from dray.node.resources.monitor import HostMonitor
 from dray.node.runtime.docker.adapter import DockerRuntime
 from dray.node.system.faults import FaultRegistry
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
 from tests.lab import BUSYBOX, Host
 from tests.lab.images import Image, image_archive
 from tests.lab.registry import Registry
-from tests.node_agent import Rig, a_task, an_entry
+from tests.support.clusters.node_agent import Rig, a_task, an_entry
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 S = AttemptState
 NEVER = RestartPolicy(RestartCondition.NONE)

@@ -25,8 +25,8 @@ from dray.node.volumes.pool.conversion import Conversions
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL
 from dray.node.volumes.pool.pool import Pool
 from dray.node.volumes.pool.snapshots import SnapshotRecord
-from tests.builders import CLUSTER_ID
 from tests.integration.runtime.pool_node import DB, LOG, MIB, Node, a_volume, find_device, open_node
+from tests.support.builders import CLUSTER_ID
 
 SECOND = a_volume(lineage="second")
 

@@ -21,7 +21,7 @@ from dray.node.volumes.pool import conversion, records, replacement
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
 from dray.views import TransferProgress, VolumeTarget
 from tests.contract.runtime.rig import DockerRig, Program, running
-from tests.fakes.engine import FakeProgram
+from tests.integration.runtime.cgroups import find_cgroup_from_outside, wait_until
 from tests.integration.runtime.pool_node import (
     CLUSTER_ID,
     DB,
@@ -31,7 +31,7 @@ from tests.integration.runtime.pool_node import (
     mount_of,
     open_node,
 )
-from tests.integration.runtime.test_capture_containers import find_cgroup_from_outside, wait_until
+from tests.support.fakes.engine import FakeProgram
 
 WAL = a_volume("wal")
 TARGET = VolumeTarget("", "shop_db", "shop")

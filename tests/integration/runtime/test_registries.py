@@ -17,13 +17,13 @@ from dray.node.runtime.docker.pull import read_node_login
 from dray.node.runtime.interface import PullResult, RefusalKind, Refused, RegistryCredentials
 from dray.node.runtime.project_images import ProjectImages
 from dray.views import ImageLookup
-from tests.certificates import Authority
 from tests.contract.runtime.rig import IMAGE, DockerRig
 from tests.lab import Host
 from tests.lab.process import run, spawn
 from tests.lab.registry import Registry
 from tests.lab.wait import wait_for
-from tests.registry_double import ISSUER, REFRESH_TOKEN, SERVICE
+from tests.support.certificates import Authority
+from tests.support.fakes.registry import ISSUER, REFRESH_TOKEN, SERVICE
 
 TOKEN_PORT = 5003
 DOUBLE_PORT = 5004
@@ -49,7 +49,7 @@ def double(
     """Run the double in the lab's network; yield its address and who signs its tokens."""
     lab = engine_host[0].lab
     files = Authority(tmp_path_factory.mktemp("tokens")).issue("tokens")
-    command = [sys.executable, "-m", "tests.registry_double", str(lab.switch_address)]
+    command = [sys.executable, "-m", "tests.support.fakes.registry", str(lab.switch_address)]
     command += [str(DOUBLE_PORT), str(files.cert), str(files.key)]
     process = spawn(command, lab.switch_place(), cwd=Path(__file__).parents[3])
     address = f"{lab.switch_address}:{DOUBLE_PORT}"

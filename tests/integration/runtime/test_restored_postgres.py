@@ -18,7 +18,7 @@ from tests.integration.node.volume_files import describe
 from tests.lab import Host, debian
 from tests.lab.images import Image, image_archive
 from tests.lab.releases import made_once
-from tests.node_agent import Rig, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import Rig, a_task, an_entry, task_id
 
 REFERENCE = "dray-test/postgres-with-check:1"
 BIN = "usr/lib/postgresql/15/bin"

@@ -33,7 +33,7 @@ from dray.scheduler.store.core.keys import LEADER_KEY, KeyKind, prefix_of
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Committed, Conflict, Txn
 from dray.scheduler.store.mirror import StoreCache
-from tests.fakes.images import PresentImages
+from tests.support.fakes.images import PresentImages
 
 CLOCK = SystemClock()
 LOG = get_logger("stopped leader")

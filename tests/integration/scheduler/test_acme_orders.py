@@ -7,14 +7,14 @@ import threading
 
 import pytest
 
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 from dray.cluster.ingress import IMAGE, Acme, proxy_project
 from dray.errors import InvalidRequest, NotFound
 from dray.scheduler.store.core.records import IngressKey
-from tests.acme_cluster import HOST, acme_cluster
 from tests.lab.acme import HERE, acme_server
 from tests.lab.acme_proxy import Response, acme_proxy
 from tests.lab.ports import free_port
+from tests.support.clusters.acme import HOST, acme_cluster
 
 pytestmark = pytest.mark.timeout(120)
 

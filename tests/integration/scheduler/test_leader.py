@@ -17,9 +17,9 @@ import pytest
 
 from dray import __version__
 from dray.addresses import parse_host_port
-from dray.cli.context import Context
-from dray.cli.settings import CliSettings
-from dray.cli.upgrading.command import follow_upgrade
+from dray.cli.base.context import Context
+from dray.cli.base.settings import CliSettings
+from dray.cli.workflows.upgrade.command import follow_upgrade
 from dray.client import Client
 from dray.convert import WIRE_MINOR
 from dray.model import (
@@ -39,11 +39,11 @@ from dray.scheduler.store.core.keys import CLUSTER_KEY, LEADER_KEY, assignment_k
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Committed, Put, Store, Txn
 from dray.views import UpgradeBundle
-from tests.builders import CLUSTER_ID, a_node, a_service, an_info, node_id, task_id
 from tests.lab.etcd import EtcdCluster
 from tests.lab.process import Process, spawn
-from tests.scheduler_process import Schedulers, init_cluster
-from tests.sim_node import SimNode, running_nodes
+from tests.support.builders import CLUSTER_ID, a_node, a_service, an_info, node_id, task_id
+from tests.support.fakes.node import SimNode, running_nodes
+from tests.support.servers.scheduler import Schedulers, init_cluster
 
 DEADLINE_S = 30.0
 TAKE_OVER_S = 6.0  # issue: a new leader plans after that at most when the leader was killed

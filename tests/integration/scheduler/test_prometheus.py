@@ -15,7 +15,7 @@ from dray.scheduler.features.autoscaling.prometheus import query_prometheus
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.metric_values import MetricValue
 from dray.scheduler.state.core.interfaces import RelayBroker
-from tests.builders import a_task, node_id
+from tests.support.builders import a_task, node_id
 
 REPLY = b'{"status":"success","data":{"resultType":"scalar","result":[1,"%d"]}}'
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n"

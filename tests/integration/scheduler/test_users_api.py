@@ -14,12 +14,12 @@ from dray.client import Client, ClientLimits, SyncClient, Write
 from dray.errors import DrayError, RevisionConflict
 from dray.names import RequestId
 from dray.views import ChangeKind, GetStatusResponse, SlotState
-from tests.builders import a_service, an_id
 from tests.contract.client.rig import project_of
 from tests.lab.etcd import EtcdCluster
 from tests.lab.ports import free_port, free_ports
 from tests.lab.process import Process, run, spawn
 from tests.lab.wait import wait_for
+from tests.support.builders import a_service, an_id
 
 PYTHON = sys.executable
 LIMITS = ClientLimits(call_s=20.0, attempt_s=3.0, unreachable_s=10.0)

@@ -24,9 +24,9 @@ from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import CLUSTER_KEY, LEADER_KEY, scheduler_key
 from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.interface import Item, Put, Txn
-from tests.builders import an_id
-from tests.integration.store.machine import NOW_S, StoreMachine, machines
+from tests.integration.store.etcd_host import NOW_S, StoreMachine, machines
 from tests.lab.wait import wait_for
+from tests.support.builders import an_id
 
 PASSPHRASE = "correct horse"
 VALUE = b"\x00" * 700_000  # four make the snapshot longer than one sealed chunk

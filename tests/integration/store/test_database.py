@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import shutil
-import subprocess
 from functools import partial
 from pathlib import Path
 
@@ -17,9 +16,8 @@ from dray.errors import FailedPrecondition
 from dray.host.store.bolt import open_database
 from dray.host.store.database import database_file, detach_from_cluster, repair_member_list
 from dray.host.store.settings import peer_url
-from tests.integration.store.machine import StoreMachine, machines
-from tests.integration.store.test_alone import asked
-from tests.integration.store.test_members import found, join, write
+from tests.integration.store.etcd_cluster import asked, check_pages, found, join, write
+from tests.integration.store.etcd_host import StoreMachine, machines
 from tests.lab import releases
 from tests.lab.wait import wait_for
 
@@ -36,14 +34,6 @@ def read_members(data_directory: Path) -> list[dict[str, object]]:
     for member in members:
         del member["id"]
     return sorted(members, key=lambda member: member.get("name", ""))
-
-
-def check_pages(data_directory: Path) -> str:
-    """Return what bbolt's checker finds wrong; `snapshot status` runs it before it hashes."""
-    etcdctl = releases.root_of("bookworm") / "usr/bin/etcdctl"  # that of 3.6 lacks the command
-    command = [etcdctl, "snapshot", "status", database_file(data_directory)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
-    return f"exit status {done.returncode}: {done.stderr}" if done.returncode else ""
 
 
 def as_voter(machine: StoreMachine) -> dict[str, object]:

@@ -14,8 +14,8 @@ from dray.model import StoreRevision
 from dray.scheduler.store.etcd import EtcdCredentials, EtcdStore, EtcdTimeouts
 from dray.scheduler.store.interface import Committed, Put, Txn
 from dray.tls import Tls, read_authority
-from tests.certificates import Authority
 from tests.lab.etcd import EtcdCluster
+from tests.support.certificates import Authority
 
 DEADLINE_S = 30.0
 

@@ -37,9 +37,9 @@ from dray.scheduler.store.interface import (
     Txn,
 )
 from dray.tls import ETCD_PINGS, PINGS, Pings, client_channel
-from tests.builders import a_snapshot
 from tests.lab.etcd import EtcdCluster
-from tests.scheduler_process import Schedulers, init_cluster
+from tests.support.builders import a_snapshot
+from tests.support.servers.scheduler import Schedulers, init_cluster
 
 T = TypeVar("T")
 

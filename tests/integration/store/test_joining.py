@@ -12,8 +12,8 @@ from dray.host.steps import SetupSteps
 from dray.host.store.joining import check_etcd_version, join_etcd
 from dray.host.store.members import add_etcd_learner, has_etcd_data, remove_learner
 from dray.host.store.settings import LOOPBACK, client_url
-from tests.integration.store.machine import StoreMachine, machines
-from tests.integration.store.test_members import found, members_of
+from tests.integration.store.etcd_cluster import found, members_of
+from tests.integration.store.etcd_host import StoreMachine, machines
 from tests.lab import releases
 
 

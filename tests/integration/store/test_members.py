@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -17,7 +15,7 @@ from dray.access.authority import CertificateAuthority
 from dray.access.ca_rotation import CaBundle
 from dray.addresses import parse_service_url
 from dray.cluster.ports import STORE_PORT
-from dray.errors import AlreadyExists, DrayError, FailedPrecondition, NotFound
+from dray.errors import AlreadyExists, FailedPrecondition, NotFound
 from dray.host.store.certificate import (
     issue_etcd_certificate,
     read_etcd_ca,
@@ -29,17 +27,11 @@ from dray.host.store.members import (
     remove_member,
     update_member_peer_url,
 )
-from dray.scheduler.store.etcd import EtcdStore, EtcdTimeouts
+from dray.scheduler.store.etcd import EtcdStore
 from dray.scheduler.store.etcd.member_sync import fetch_current_members_status
-from dray.scheduler.store.etcd.members import EtcdMember, EtcdMembershipClient
-from dray.scheduler.store.interface import Committed, Put, Txn
-from dray.tls import Tls
-from tests.integration.store.machine import NOW_S, StoreMachine, machines
+from tests.integration.store.etcd_cluster import QUICK, found, join, members_of, write
+from tests.integration.store.etcd_host import NOW_S, StoreMachine, machines
 from tests.lab.wait import wait_for
-
-T = TypeVar("T")
-
-QUICK = EtcdTimeouts(call_s=2.0, attempt_s=1.0, write_s=2.0, all_unreachable_s=1.0, connect_s=1.0)
 
 
 @pytest.fixture
@@ -47,41 +39,6 @@ def three(tmp_path: Path) -> Iterator[list[StoreMachine]]:
     """Lend three machines of one authority; nothing runs on them yet."""
     with machines(tmp_path, 3) as lent:
         yield lent
-
-
-def write(machine: StoreMachine, key: str, tls: Tls | None = None) -> bool:
-    """Write a key through one machine's etcd alone; return whether it was done."""
-    shown = tls or machine.tls
-
-    async def put() -> bool:
-        store = EtcdStore([parse_service_url(machine.url).address], shown, limits=QUICK)
-        try:
-            return isinstance(await store.commit(Txn((), (Put(key, b"x"),))), Committed)
-        finally:
-            await store.close()
-
-    with contextlib.suppress(DrayError):
-        return asyncio.run(put())
-    return False
-
-
-def ask(machine: StoreMachine, question: Callable[[EtcdMembershipClient], Awaitable[T]]) -> T:
-    """Ask one machine's etcd about the members."""
-    tls = machine.tls
-
-    async def answer() -> T:
-        members = EtcdMembershipClient([parse_service_url(machine.url).address], tls)
-        try:
-            return await question(members)
-        finally:
-            await members.close()
-
-    return asyncio.run(answer())
-
-
-def members_of(machine: StoreMachine) -> dict[str, EtcdMember]:
-    """Return the members by name, as one machine has them."""
-    return {each.name: each for each in ask(machine, lambda members: members.list())}
 
 
 def shown_by(machine: StoreMachine) -> bytes | None:
@@ -94,20 +51,6 @@ def shown_by(machine: StoreMachine) -> bytes | None:
         context.wrap_socket(plain, server_hostname=machine.address) as secured,
     ):
         return secured.getpeercert(binary_form=True)
-
-
-def found(machine: StoreMachine) -> None:
-    """Start the first machine's etcd."""
-    machine.configure()
-    machine.start()
-    wait_for(lambda: write(machine, "/first"), "the first etcd takes writes")
-
-
-def join(first: StoreMachine, machine: StoreMachine) -> None:
-    """Bring one more machine in."""
-    machine.configure(add_etcd_learner(first.url, machine.tls, machine.name, machine.address))
-    machine.start()
-    promote_member(first.url, machine.tls, machine.address)
 
 
 @pytest.mark.timeout(180)

@@ -26,8 +26,8 @@ from dray.scheduler.nodes.core.sessions import (
     TimerTicked,
 )
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
-from tests.builders import CLUSTER_ID, a_node, an_id, an_info
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
+from tests.support.builders import CLUSTER_ID, a_node, an_id, an_info
 
 RETRANSMIT_S = 0.2  # doubles each time
 KEEPALIVE_TIMEOUT_S = 7.0

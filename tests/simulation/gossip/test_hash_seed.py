@@ -9,7 +9,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[3]
 PROGRAM = (
-    "from tests.simulation.gossip.test_seeds import broken_in\n"
+    "from tests.simulation.gossip.seeded_runs import broken_in\n"
     "print(broken_in(5)[1].world.trace, broken_in(11)[1].world.trace)"
 )
 

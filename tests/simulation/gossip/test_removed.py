@@ -7,7 +7,7 @@ import pytest
 from dray.model import MemberState
 from dray.node.gossip.core.interface import GossipAddress, JoinCluster, RemoveMembers
 from tests.simulation.gossip.cluster import PORT, GossipCluster, node_id_of
-from tests.simulation.gossip.test_seeds import publication
+from tests.simulation.gossip.seeded_runs import publication
 
 KNOWN_S = 3.0
 LIMIT_S = 30.0

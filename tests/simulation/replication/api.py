@@ -20,7 +20,7 @@ from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.features.volumes.uploads import restore_from_client
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import CopyOptions, TaskTarget, VolumeTarget
-from tests.builders import PROJECT, CountingIds
+from tests.support.builders import PROJECT, CountingIds
 
 
 class _Writes:

@@ -25,11 +25,11 @@ from dray.scheduler.store.core.sealing import NO_SEALER
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from tests.builders import CLUSTER_ID, a_key, a_slot, a_task, an_info
 from tests.simulation.replication.api import SimApi
 from tests.simulation.replication.relays import SimRelayBroker
 from tests.simulation.scheduler.loop import LoopClock
 from tests.simulation.scheduler.store import Gate, SimStore
+from tests.support.builders import CLUSTER_ID, a_key, a_slot, a_task, an_info
 
 if TYPE_CHECKING:
     from tests.simulation.replication.node import SimNode

@@ -9,9 +9,9 @@ from dray.cluster.replication import LeaseAssignment, ReplicaReport
 from dray.model import Assignment
 from dray.names import ID_BYTES, NodeId, id_text
 from dray.node.fence.core import NONCE_BYTES, DurableState, LeaseKeeper
-from tests.builders import PROJECT
 from tests.simulation.replication.peers import SimPeer
 from tests.simulation.replication.pool import Pool
+from tests.support.builders import PROJECT
 
 if TYPE_CHECKING:
     from tests.simulation.replication.leader import SimLeader

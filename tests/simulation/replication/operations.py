@@ -27,11 +27,11 @@ from dray.scheduler.store.core.tables import StoreTables, decode_change
 from dray.scheduler.store.core.volume_records import BackupTargetRecord
 from dray.scheduler.store.interface import Change, Committed, Txn
 from dray.views import BackupCredentials, BackupTargetSpec
-from tests.builders import PROJECT, a_container, a_key, a_service
 from tests.simulation.replication import faults
 from tests.simulation.replication.pool import Pool
 from tests.simulation.replication.world import World
 from tests.simulation.scheduler.loop import UNIX_AT_START_S
+from tests.support.builders import PROJECT, a_container, a_key, a_service
 
 OUTAGE_S = 20.0  # long enough for a failover
 

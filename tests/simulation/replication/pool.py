@@ -19,7 +19,7 @@ from dray.cluster.replication import (
     ReplicaReport,
 )
 from dray.errors import FailedPrecondition, NotFound, ResourceExhausted
-from tests.builders import PROJECT
+from tests.support.builders import PROJECT
 
 Writes = tuple[tuple[float, float], ...]
 """The first and the last write of each run of a writer, in true time."""

@@ -28,7 +28,10 @@ STANDING_ROUND = "replicated without the leader"
 @pytest.mark.parametrize("number", [*range(SEEDS), 37, 68, 93, 1662, 2787])
 def test_no_seed_has_a_violation(number: int) -> None:
     """One writer, a bounded loss, no destroyed writes; afterwards everything is repaired."""
-    print(f"replay: python -m benchmarks.replication_seeds --seeds 1 --first {number} --history")
+    print(
+        "replay: python -m benchmarks.storage.replication_seeds "
+        f"--seeds 1 --first {number} --history"
+    )
     assert faults.run_seed(number).checker.violations == []
 
 

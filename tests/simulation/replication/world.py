@@ -23,14 +23,22 @@ from dray.scheduler.store.core.codec import StoredValue, encode
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.scheduler.store.interface import Put, Txn
-from tests.builders import CLUSTER_ID, PROJECT, a_container, a_key, a_node, a_record, a_service
-from tests.fakes.store import MemoryData
 from tests.simulation.replication.checks import Checker
 from tests.simulation.replication.leader import SimLeader
 from tests.simulation.replication.node import SimNode
 from tests.simulation.replication.pool import Volume, Writes
 from tests.simulation.scheduler.loop import UNIX_AT_START_S, VirtualLoop, run_virtual
 from tests.simulation.scheduler.store import Way
+from tests.support.builders import (
+    CLUSTER_ID,
+    PROJECT,
+    a_container,
+    a_key,
+    a_node,
+    a_record,
+    a_service,
+)
+from tests.support.fakes.store import MemoryData
 
 LEADER = "leader"  # as an end of a link: schedulers run outside the nodes
 TICK_S = 0.7

@@ -37,10 +37,10 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.interface import Put
-from tests.builders import a_container, a_key, a_record, a_service, node_id, reserving
 from tests.simulation.scheduler.loop import UNIX_AT_START_S, run_virtual
 from tests.simulation.scheduler.node import SimNode
 from tests.simulation.scheduler.world import SchedulerWorld
+from tests.support.builders import a_container, a_key, a_record, a_service, node_id, reserving
 
 REACTION_S = 80  # an election, the wait for many lost nodes, and the grace of a lost volume
 ZONE_REACTION_S = 210

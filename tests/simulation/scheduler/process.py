@@ -30,10 +30,10 @@ from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Committed, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus
-from tests.fakes.images import PresentImages
-from tests.fakes.store import MemoryData
 from tests.simulation.scheduler.loop import InlineExecutor, LoopClock, VirtualLoop
 from tests.simulation.scheduler.store import Gate, SimStore, Way
+from tests.support.fakes.images import PresentImages
+from tests.support.fakes.store import MemoryData
 
 __all__ = ["SimLog", "SimScheduler"]
 

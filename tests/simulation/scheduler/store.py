@@ -27,7 +27,7 @@ from dray.scheduler.store.interface import (
     StoreStatus,
     Txn,
 )
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 __all__ = ["Gate", "SimStore", "Way"]
 

@@ -52,9 +52,9 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.names import TaskId
-from tests.builders import a_port
-from tests.edits.cluster import Cluster
-from tests.manual.compose import model_fields
+from tests.support.builders import a_port
+from tests.support.compose_edits.cluster import Cluster
+from tests.tools.manual.compose import model_fields
 
 WEB: Final = ServiceSpec(
     "web",

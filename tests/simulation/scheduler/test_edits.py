@@ -1,13 +1,13 @@
 """A project is what its file says after every edit that is said to have converged.
 
-The whole of it, 10,000 edits, is `python -m tests.edits --edits 10000`.
+The whole of it, 10,000 edits, is `python -m tests.support.compose_edits --edits 10000`.
 """
 
 from __future__ import annotations
 
 import pytest
 
-from tests.edits.simulated import run_edits
+from tests.support.compose_edits.simulated import run_edits
 
 EDITS = 40
 

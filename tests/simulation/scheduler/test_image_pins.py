@@ -11,8 +11,8 @@ from dray.errors import InvalidRequest
 from dray.model import ImagePin, JobRun, ProjectSpec, ServiceKey
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.jobs.runs import build_run_service
-from tests.builders import a_record, a_service
-from tests.edits.cluster import Cluster
+from tests.support.builders import a_record, a_service
+from tests.support.compose_edits.cluster import Cluster
 
 OLD, NEW = "sha256:" + "1" * 64, "sha256:" + "2" * 64
 

@@ -1,4 +1,4 @@
-"""`dray cluster risks` predicts a power cut's outages; `benchmarks.risks` runs 1,000 clusters."""
+"""`dray cluster risks` predicts a power cut's outages; `benchmarks.scheduler.risks` runs more."""
 
 from __future__ import annotations
 

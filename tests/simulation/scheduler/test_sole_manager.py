@@ -24,9 +24,9 @@ from dray.scheduler.store.core.keys import CLUSTER_KEY, DEPUTY_LEASES_PREFIX, LE
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from tests.builders import CLUSTER_ID, a_slot, an_id, node_id, task_id
-from tests.fakes.store import CommitFault, MemoryData, MemoryStore
 from tests.simulation.scheduler.loop import LoopClock, run_virtual
+from tests.support.builders import CLUSTER_ID, a_slot, an_id, node_id, task_id
+from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 
 LOG = get_logger(__name__)
 TTL_S = 5

@@ -40,14 +40,14 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import StoredValue, decode_as, encode
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Delete, Item, Operation, Put, Txn
-from tests.builders import CLUSTER_ID, a_record, a_service, reserving
-from tests.fakes.store import MemoryData
 from tests.simulation.scheduler.checks import Checker
 from tests.simulation.scheduler.loop import UNIX_AT_START_S, VirtualLoop, run_virtual
 from tests.simulation.scheduler.node import SimNode
 from tests.simulation.scheduler.process import SimScheduler
 from tests.simulation.scheduler.singletons import SINGLETON
 from tests.simulation.scheduler.ticks import JOB, PERIOD_S, SCHEDULE
+from tests.support.builders import CLUSTER_ID, a_record, a_service, reserving
+from tests.support.fakes.store import MemoryData
 
 __all__ = ["SchedulerWorld", "broken_in", "world_of"]
 

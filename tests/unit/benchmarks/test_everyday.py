@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 
-from benchmarks.everyday.memory import pages_of
-from benchmarks.everyday.results import Turn, merged, summarised, table
-from benchmarks.figures import NEVER
+from benchmarks.cluster.everyday.memory import pages_of
+from benchmarks.cluster.everyday.results import Turn, merged, summarised, table
+from benchmarks.support.summaries import NEVER
 
 
 def turn(way: str, reachable_s: float, commit: str = "a1", row: str = "crash") -> Turn:

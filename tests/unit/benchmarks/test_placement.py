@@ -8,14 +8,14 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from benchmarks.placement.__main__ import main
-from benchmarks.placement.fgd import FgdPolicy
-from benchmarks.placement.hindsight import most_allocated_percent
-from benchmarks.placement.policies import POLICIES
-from benchmarks.placement.rounds import measure_rounds
-from benchmarks.placement.simulate import Simulation, fill, open_on_demand, smallest_fleet
-from benchmarks.placement.table import markdown_table
-from benchmarks.placement.workload import (
+from benchmarks.scheduler.placement.__main__ import main
+from benchmarks.scheduler.placement.fgd import FgdPolicy
+from benchmarks.scheduler.placement.hindsight import most_allocated_percent
+from benchmarks.scheduler.placement.policies import POLICIES
+from benchmarks.scheduler.placement.rounds import measure_rounds
+from benchmarks.scheduler.placement.simulate import Simulation, fill, open_on_demand, smallest_fleet
+from benchmarks.scheduler.placement.table import markdown_table
+from benchmarks.scheduler.placement.workload import (
     Kind,
     NodeColumns,
     Timeline,

@@ -40,7 +40,7 @@ from benchmarks.soak.plan import list_reachable, plan_lanes
 from benchmarks.soak.predictions import judge_predictions
 from benchmarks.soak.timeline import Timeline
 from benchmarks.soak.volumes import read_ledger
-from tests.layers import SOAK_ARGUMENTS
+from tests.tools.runner import SOAK_ARGUMENTS
 
 HOSTS = [f"host{number}" for number in range(1, 6)]
 RUN = Run(100, 400, 420, HOSTS, HOSTS[:3], ["web-1"])

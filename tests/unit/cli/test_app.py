@@ -16,12 +16,14 @@ import pytest
 
 from dray import __version__
 from dray.addresses import HostPort
-from dray.cli import connection as session
-from dray.cli.app import _expand_aliases, _module, _parser, main
-from dray.cli.command_line.tree import VERBS
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError, exit_code_of
-from dray.cli.settings import CliSettings
+from dray.cli.app import main
+from dray.cli.base import connection as session
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError, exit_code_of
+from dray.cli.base.settings import CliSettings
+from dray.cli.parser.builder import build_parser, import_command
+from dray.cli.parser.spellings import expand_aliases
+from dray.cli.parser.tree import VERBS
 from dray.client import Client
 from dray.errors import (
     DeadlineExceeded,
@@ -171,9 +173,9 @@ def test_what_docker_compose_has_before_the_verb(tmp_path: Path, capsys: Capture
         shown.append(capsys.readouterr().out)
     assert shown[0] == shown[1] == shown[2]
     assert "name: shop" in shown[0]
-    parser = _parser()
+    parser = build_parser()
     for verb in ("logs", "ps", "up"):
-        given, rest = parser.parse_known_args(_expand_aliases(["-f", "shop.yaml", verb, "web"]))
+        given, rest = parser.parse_known_args(expand_aliases(["-f", "shop.yaml", verb, "web"]))
         assert (given.files, given.services, rest) == (["shop.yaml"], ["web"], [])
 
 
@@ -188,7 +190,7 @@ def test_what_docker_compose_has_before_the_verb(tmp_path: Path, capsys: Capture
 )
 def test_both_kinds_of_flags_before_the_verb(arguments: list[str]) -> None:
     """Those of `docker compose` and those of this program may stand in any order."""
-    given, rest = _parser().parse_known_args(_expand_aliases(arguments))
+    given, rest = build_parser().parse_known_args(expand_aliases(arguments))
     assert (given.verb, given.files, rest) == ("up", ["shop.yaml"], [])
     assert (given.host, given.insecure) == ("a:1", True)
 
@@ -207,7 +209,7 @@ def test_both_kinds_of_flags_before_the_verb(arguments: list[str]) -> None:
 )
 def test_flags_of_everyday_scripts(arguments: list[str]) -> None:
     """What is so here anyway is taken as `docker compose` takes it."""
-    given, rest = _parser().parse_known_args(arguments)
+    given, rest = build_parser().parse_known_args(arguments)
     assert (given.verb, rest) == (arguments[0], [])
     if "--wait-timeout" in arguments:
         assert given.wait_timeout == 60
@@ -304,7 +306,7 @@ def test_a_full_disk_is_told() -> None:
 @pytest.mark.parametrize("verb", VERBS)
 def test_verbs_have_the_two_functions(verb: str) -> None:
     """Each verb's module has arguments and something to run, and a sentence for the help."""
-    module = _module(verb)
+    module = import_command(verb)
     assert callable(module.add_arguments)
     assert callable(module.run)
     assert module.__doc__
@@ -314,7 +316,7 @@ def test_verbs_have_the_two_functions(verb: str) -> None:
 def test_there_is_a_verb_for_every_module() -> None:
     """No module of `dray.cli.commands` is unreachable."""
     folder = Path(importlib.import_module("dray.cli.commands").__path__[0])
-    assert set(folder.rglob("[a-z]*.py")) == {Path(_module(verb).__file__) for verb in VERBS}
+    assert set(folder.rglob("[a-z]*.py")) == {Path(import_command(verb).__file__) for verb in VERBS}
 
 
 def test_help_imports_little() -> None:
@@ -340,9 +342,9 @@ def test_help_imports_little() -> None:
 def test_ps_imports_what_it_shows() -> None:
     """Listing tasks into a pipe needs neither rich nor Compose, nor what containers are made of."""
     code = (
-        "import sys; import dray.cli.connection\n"
+        "import sys; import dray.cli.base.connection\n"
         "from dray.cli.app import main; from dray.views import ListTasksResponse\n"
-        "dray.cli.connection.call_cluster = lambda *_: ListTasksResponse()\n"
+        "dray.cli.base.connection.call_cluster = lambda *_: ListTasksResponse()\n"
         "status = main(['ps', '-p', 'shop'], {})\n"
         "heavy = {'rich', 'yaml', 'dray.compose', 'dray.model.container', 'dray.model.node'}\n"
         "heavy |= {'docker', 'requests'}\n"

@@ -9,7 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.archives import copy_from_container, copy_to_container, unpack_archive
+from dray.cli.workflows.storage.archives import (
+    copy_from_container,
+    copy_to_container,
+    unpack_archive,
+)
 from dray.errors import FailedPrecondition, NotFound
 from dray.views import CopyOptions, TaskTarget
 

@@ -8,8 +8,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from dray.cli.app import _parser, main
-from dray.cli.command_line.arguments import parse_time
+from dray.cli.app import main
+from dray.cli.base.arguments import parse_time
+from dray.cli.parser.builder import build_parser
 
 NOW_S = 1_700_000_000.0  # 2023-11-14T22:13:20Z
 
@@ -60,7 +61,7 @@ def test_what_is_no_moment(text: str) -> None:
 def test_logs_and_events_take_moments(capsys: pytest.CaptureFixture[str]) -> None:
     """Both say which flag is wrong."""
     for arguments in (["logs", "--until"], ["logs", "--since"], ["events", "--since"]):
-        given, _ = _parser().parse_known_args([*arguments, "1700000000"])
+        given, _ = build_parser().parse_known_args([*arguments, "1700000000"])
         assert (given.since or given.until) == NOW_S
         assert main([*arguments, "lately"], {}) == 2
         assert f"{arguments[1]}: 'lately' is not a time" in capsys.readouterr().err

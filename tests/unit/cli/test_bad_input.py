@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 from dray.cli.app import main
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 
 BUSY: Final = "image: busybox, command: [sleep, inf]"
 COMPOSE: Final = (

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.app import format_verb_help, main
-from dray.cli.command_line import completion_candidates
-from dray.cli.command_line.completion_candidates import kind_of_next_argument
-from dray.cli.command_line.tree import VERBS
+from dray.cli.app import main
+from dray.cli.parser import completion_candidates
+from dray.cli.parser.builder import format_verb_help
+from dray.cli.parser.completion_candidates import kind_of_next_argument
+from dray.cli.parser.tree import VERBS
 from dray.errors import Unavailable
 
 

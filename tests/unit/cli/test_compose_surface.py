@@ -6,16 +6,16 @@ import re
 
 import pytest
 
-from dray.cli import app
-from dray.cli.command_line.equivalents import hint_for_unknown_flags, suggest_equivalent
+from dray.cli.parser import builder, spellings, tree
+from dray.cli.parser.equivalents import hint_for_unknown_flags, suggest_equivalent
 from tests.differential.scenario import load_scenarios
 from tests.differential.surface import RECORDING
 
 SURFACE = json.loads(RECORDING.read_text())
 GLOBAL_FLAGS = {
-    *app.TAKES_VALUE_BY_GLOBAL_FLAG,
-    *app.TAKES_VALUE_BY_MOVED_FLAG,
-    *app.LONG_FLAG_BY_SHORT,
+    *spellings.TAKES_VALUE_BY_GLOBAL_FLAG,
+    *spellings.TAKES_VALUE_BY_MOVED_FLAG,
+    *spellings.LONG_FLAG_BY_SHORT,
 }
 
 
@@ -51,17 +51,19 @@ def list_used_flags():
 @pytest.mark.parametrize("command", SURFACE)
 def test_command_is_compared_or_refused(command):
     """One spelling of an accepted flag is enough for a scenario; each refused one needs a hint."""
-    if command and command not in app.VERBS:
+    if command and command not in tree.VERBS:
         assert suggest_equivalent(command, ())[1]
         return
     used = {flag for verb, flag in list_used_flags() if verb == command}
     assert used
-    accepted = app._build_full_parser(command)._option_string_actions if command else GLOBAL_FLAGS
+    accepted = (
+        builder.build_verb_parser(command)._option_string_actions if command else GLOBAL_FLAGS
+    )
     general_hint = hint_for_unknown_flags(command, ["--unknown"])
     faults = []
-    for spellings in (entry.split(", ") for entry in SURFACE[command]):
-        for flag in spellings:
-            if flag in accepted and used.isdisjoint(spellings):
+    for aliases in (entry.split(", ") for entry in SURFACE[command]):
+        for flag in aliases:
+            if flag in accepted and used.isdisjoint(aliases):
                 faults.append(f"{flag} is in no scenario")
             if flag not in accepted and hint_for_unknown_flags(command, [flag]) == general_hint:
                 faults.append(f"{flag} has no hint")

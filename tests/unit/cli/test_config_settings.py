@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 from dray.cli.app import main
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 
 Capture = pytest.CaptureFixture[str]
 

@@ -14,9 +14,9 @@ import pytest
 
 from dray.addresses import HostPort
 from dray.cli.app import main
-from dray.cli.context import Context, reload_context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.settings import CliSettings
+from dray.cli.base.context import Context, reload_context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.settings import CliSettings
 from dray.cluster.ports import API_PORT
 from dray.contexts import renewal
 from dray.contexts.managers import list_managers
@@ -175,7 +175,7 @@ def test_a_cluster_that_has_moved_is_asked_where_it_is(
         asked.append(context.settings.hosts)
         return context.settings.context
 
-    monkeypatch.setattr("dray.cli.connection.call_cluster", ask)
+    monkeypatch.setattr("dray.cli.base.connection.call_cluster", ask)
     assert main(["--context", "two", "--host", "192.0.2.7", "context", "renew"], home) == 0
     assert main(["context", "renew", "two"], home) == 0
     assert asked == [(HostPort(host, API_PORT),) for host in ("192.0.2.7", "192.0.2.9")]
@@ -248,7 +248,7 @@ def test_a_long_command_connects_again_with_what_was_renewed(home: dict[str, str
 def test_reading_a_context_imports_little(home: dict[str, str]) -> None:
     """It is done at each start of the command."""
     code = (
-        "import sys; from dray.cli.settings import CliSettings\n"
+        "import sys; from dray.cli.base.settings import CliSettings\n"
         "assert CliSettings.load({}, None).context.name == 'one'\n"
         "print(sorted({'cryptography', 'ssl', 'asyncio', 'grpc', 'json'} & set(sys.modules)))"
     )

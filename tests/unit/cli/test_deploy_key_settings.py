@@ -9,7 +9,7 @@ from dray.access.deploy_key import DeployCredential
 from dray.access.token import Token
 from dray.addresses import parse_host_ports
 from dray.cli.app import main
-from dray.cli.settings import CliSettings
+from dray.cli.base.settings import CliSettings
 
 HOSTS = parse_host_ports("192.0.2.1:7400,[2001:db8::1]:7400,dray.test:443")
 KEY = DeployCredential(Token.new(generate_private_key().public_key()), HOSTS)

@@ -6,8 +6,10 @@ import shlex
 
 import pytest
 
-from dray.cli.app import _parser, action_help_by_name, list_examples, main, normalize_spelling
-from dray.cli.command_line.tree import VERB_HELP_GROUPS, VERBS
+from dray.cli.app import main
+from dray.cli.parser.builder import action_help_by_name, build_parser, list_examples
+from dray.cli.parser.spellings import normalize_spelling
+from dray.cli.parser.tree import VERB_HELP_GROUPS, VERBS
 
 SHELL_OPERATORS = frozenset("()<>|;&")
 COMMANDS = [
@@ -43,7 +45,7 @@ def test_examples_parse(command: str) -> None:
     """The real parser accepts each example, as the command that it is listed under."""
     verb, *action = normalize_spelling(command.split())
     for line in EXAMPLES[command]:
-        parsed, unknown = _parser().parse_known_args(dray_arguments(line))
+        parsed, unknown = build_parser().parse_known_args(dray_arguments(line))
         assert (parsed.verb, unknown) == (verb, []), line
         assert not action or action[0] in vars(parsed).values(), line
 

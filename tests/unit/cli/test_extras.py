@@ -51,9 +51,10 @@ def test_a_missing_dependency_names_the_extra(extra: str) -> None:
 def test_all_commands_import_without_linux() -> None:
     """tests/e2e/commands/test_not_linux.py runs the everyday ones."""
     done = run_without_extras(
-        "from tests.not_linux import pretend; pretend()\n"
+        "from tests.support.not_linux import pretend; pretend()\n"
         "import importlib, pkgutil\n"
-        "for name in ('dray.cli.commands', 'dray.cli.remote', 'dray.client', 'dray.deploy'):\n"
+        "for name in ('dray.cli.commands', 'dray.cli.workflows.remote',"
+        " 'dray.client', 'dray.deploy'):\n"
         "    path = importlib.import_module(name).__path__\n"
         "    for found in pkgutil.walk_packages(path, name + '.'):\n"
         "        importlib.import_module(found.name)\n"

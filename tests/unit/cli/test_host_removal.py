@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.cli.remote.core.facts import find_removal_problem, parse_facts
+from dray.cli.workflows.remote.core.facts import find_removal_problem, parse_facts
 from dray.model import NodeCondition
 
 HOST = {"files": "/etc/dray/node.toml", "boot_id": "1", "identity": '"node_id": "a"'}

@@ -12,7 +12,7 @@ from dray.cli.views.ingress import IngressView
 from dray.deploy.host_names import find_dns_problems
 from dray.model import IngressRoute, IngressScheme, ServiceKey
 from dray.views import GetIngressResponse, LogLine, RouteStatus, RouteTraffic
-from tests.builders import a_slot, task_id
+from tests.support.builders import a_slot, task_id
 
 WEB: Final = ServiceKey("shop", "web")
 API: Final = ServiceKey("shop", "api")

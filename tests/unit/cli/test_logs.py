@@ -10,13 +10,13 @@ from types import SimpleNamespace
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli import connection as session
 from dray.cli.app import main
-from dray.cli.context import Context
+from dray.cli.base import connection as session
+from dray.cli.base.context import Context
 from dray.cluster.ports import API_PORT
 from dray.errors import FailedPrecondition, Unavailable
 from dray.views import LogLine, LogQuery, StreamLogsResponse
-from tests.builders import a_slot, task_id
+from tests.support.builders import a_slot, task_id
 
 
 class Breaking:
@@ -53,7 +53,7 @@ def test_what_is_asked_for_after_a_break(
         yield client
 
     monkeypatch.setattr(session, "open_client", connected)
-    monkeypatch.setattr("dray.cli.log_stream.RETRY_INTERVAL_S", 0.0)
+    monkeypatch.setattr("dray.cli.workflows.logs.stream.RETRY_INTERVAL_S", 0.0)
     monkeypatch.setattr("sys.stdout", io.StringIO())
     hosts = {"DRAY_HOST": "192.0.2.1,192.0.2.2", "DRAY_INSECURE": "1"}
     assert main(["logs", "-f", "--tail", tail, "shop/web"], hosts) == 1

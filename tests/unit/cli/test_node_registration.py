@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli import node_registration as registry
-from dray.cli.context import Context
-from dray.cli.exit_status import UsageError
-from dray.cli.settings import CliSettings
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import UsageError
+from dray.cli.base.settings import CliSettings
+from dray.cli.workflows.nodes import deregistration as registry
 from dray.errors import NotFound, PermissionDenied, Unavailable
 from dray.tls import TlsFiles
 

@@ -8,7 +8,7 @@ import pytest
 
 from dray.access.authority import generate_private_key
 from dray.addresses import HostPort
-from dray.cli.access.tokens import create_token
+from dray.cli.workflows.access.tokens import create_token
 from dray.errors import FailedPrecondition
 from dray.views import CreateTokenResponse, JoinToken, TokenKind
 

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dray.cli import port_probes
-from dray.cli.port_probes import PortState, choose_addresses, find_closed_ports
+from dray.cli.workflows.ingress import port_probes
+from dray.cli.workflows.ingress.port_probes import PortState, choose_addresses, find_closed_ports
 
 OPEN, REFUSED, BLOCKED, LOCAL = PortState
 

@@ -6,9 +6,14 @@ import argparse
 
 import pytest
 
+from dray.cli.base.exit_status import UsageError
 from dray.cli.commands.ingress import add_arguments
-from dray.cli.exit_status import UsageError
-from dray.cli.proxy_options import ProxySetup, choose_default_image, choose_setup, parse_proxy_flags
+from dray.cli.workflows.ingress.proxy_options import (
+    ProxySetup,
+    choose_default_image,
+    choose_setup,
+    parse_proxy_flags,
+)
 from dray.cluster.ingress import (
     FALLBACK_IMAGE,
     IMAGE,
@@ -19,7 +24,7 @@ from dray.cluster.ingress import (
 )
 from dray.model import NodeCondition
 from dray.views import ImageInfo, ListNodesResponse, Node
-from tests.builders import a_node
+from tests.support.builders import a_node
 
 OPTIONS = ProxyOptions(("10.0.0.0/8", "2001:db8::/32"), ("192.0.2.7/32",), ("api_key",))
 

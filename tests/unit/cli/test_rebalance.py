@@ -10,11 +10,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.base.settings import CliSettings
 from dray.cli.commands.cluster import rebalance
-from dray.cli.context import Context
-from dray.cli.exit_status import ExitCode, UsageError
-from dray.cli.settings import CliSettings
-from dray.cli.wait import rebalanced
+from dray.cli.workflows.wait import rebalanced
 from dray.model import RebalanceMode
 from dray.names import RequestId
 from dray.views import (
@@ -25,7 +25,7 @@ from dray.views import (
     RebalanceRun,
     RebalanceSettings,
 )
-from tests.builders import a_slot, an_id
+from tests.support.builders import a_slot, an_id
 
 MINE = RebalanceRun(RequestId(an_id(1)), RebalanceGoal.EVEN, started_unix_s=100.0)
 OTHER = RebalanceRun(RequestId(an_id(2)), RebalanceGoal.EVEN)

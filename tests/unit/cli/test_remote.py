@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import os
 import subprocess
 from pathlib import Path
@@ -12,15 +11,16 @@ import pytest
 import yaml
 
 from dray.bundle.archive import verify_bundle
-from dray.bundle.manifest import BundleFile, Manifest, archive_name, render_manifest
+from dray.bundle.manifest import archive_name
 from dray.cli import app
-from dray.cli.context import print_message
-from dray.cli.exit_status import ExitCode
-from dray.cli.remote import bundles
-from dray.cli.remote.core import facts, firewall
-from dray.cli.remote.core.user_data import render_user_data
-from dray.cli.remote.ssh import SshSession, read_steps, validate_destination
+from dray.cli.base.context import print_message
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.workflows.remote import bundles
+from dray.cli.workflows.remote.core import facts, firewall
+from dray.cli.workflows.remote.core.user_data import render_user_data
+from dray.cli.workflows.remote.ssh import SshSession, read_steps, validate_destination
 from dray.errors import FailedPrecondition, NotFound, UsageError
+from tests.unit.cli.bundles import make_bundle
 
 NEW_HOST = {
     "system": "Linux",
@@ -39,17 +39,6 @@ def make_facts(**changes: str) -> facts.RemoteFacts:
     """Return a new host's facts, after a line of its login script."""
     lines = (f"fact {name} {value}" for name, value in (NEW_HOST | changes).items())
     return facts.parse_facts(["Welcome!", *lines])
-
-
-def make_bundle(directory: Path, version: str, architecture: str = "amd64") -> Path:
-    """Write a small archive, and leave its unpacked directory beside it."""
-    unpacked = directory / f"{version}.{architecture}"
-    unpacked.mkdir(parents=True)
-    (unpacked / "file").write_bytes(b"x")
-    files = {"file": BundleFile(hashlib.sha256(b"x").hexdigest(), 1)}
-    manifest = Manifest(version, architecture, "2.28", ("3.6.1",), files)
-    (unpacked / "bundle.json").write_bytes(render_manifest(manifest))
-    return bundles.prepare_bundle(unpacked, directory).archive
 
 
 @pytest.mark.parametrize(

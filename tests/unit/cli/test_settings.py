@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli.exit_status import UsageError
-from dray.cli.settings import CliSettings, OutputFormat
+from dray.cli.base.exit_status import UsageError
+from dray.cli.base.settings import CliSettings, OutputFormat
 from dray.cluster.ports import API_PORT
 from dray.tls import TlsFiles
 

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from dray.cli.app import _expand_aliases, _parser
-from dray.cli.command_line.targets import project_from_flags, resolve_project
-from dray.cli.context import Context
-from dray.cli.settings import CliSettings
+from dray.cli.base.context import Context
+from dray.cli.base.settings import CliSettings
+from dray.cli.base.targets import project_from_flags, resolve_project
+from dray.cli.parser.builder import build_parser
+from dray.cli.parser.spellings import expand_aliases
 
 BY_PROJECT = {
     "down": (),
@@ -48,7 +49,7 @@ def test_a_project_is_found_by_the_flags_it_was_started_with(folder: Path, verb:
     """`down` with the variables of `up` ends what that has started, and not another project."""
     flags = ["--project-directory", str(folder), "--env-file", str(folder / "prod.env")]
     arguments = [*flags, "--profile", "debug", verb, *BY_PROJECT[verb]]
-    given, rest = _parser().parse_known_args(_expand_aliases(arguments))
+    given, rest = build_parser().parse_known_args(expand_aliases(arguments))
     assert (given.verb, rest) == (verb, [])
     assert resolve_project(given, _context()) == "shop"
     assert project_from_flags(given, _context()) == "shop"
@@ -60,5 +61,5 @@ def test_a_project_is_meant_only_if_something_says_so(
     """`ps` alone lists all projects, also beside a Compose file; a profile names none."""
     monkeypatch.chdir(folder)
     for arguments, project in (([], ""), (["--profile", "x"], ""), (["-p", "other"], "other")):
-        given, _ = _parser().parse_known_args(["ps", *arguments])
+        given, _ = build_parser().parse_known_args(["ps", *arguments])
         assert project_from_flags(given, _context()) == project

@@ -13,10 +13,10 @@ import pytest
 import yaml
 
 from dray.cli import app
-from dray.cli.console.render import write_json_or_yaml, write_table
-from dray.cli.console.status_line import StatusLine
-from dray.cli.context import Context, print_message
-from dray.cli.settings import CliSettings, OutputFormat
+from dray.cli.base.context import Context, print_message
+from dray.cli.base.render import write_json_or_yaml, write_table
+from dray.cli.base.settings import CliSettings, OutputFormat
+from dray.cli.terminal.status_line import StatusLine
 from dray.cli.views.tables import Table
 from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.deploy.images.transfers import TransferDisplay
@@ -91,11 +91,11 @@ def test_only_known_modules_write_unescaped_text() -> None:
         if any(word in path.read_text() for word in ("get_raw_stream(", "stdout.buffer"))
     }
     assert modules == {
-        "attached/output.py",
+        "workflows/foreground/output.py",
         "commands/cp.py",
         "commands/logs.py",
-        "console/render.py",
-        "console/status_line.py",
-        "console/terminal.py",
-        "job_output.py",
+        "base/render.py",
+        "terminal/status_line.py",
+        "terminal/attach.py",
+        "workflows/logs/job_output.py",
     }

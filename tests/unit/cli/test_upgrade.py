@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from dray.cli.commands.cluster import upgrade
-from dray.cli.upgrading.command import upload_bundle
+from dray.cli.workflows.upgrade.command import upload_bundle
 from dray.errors import Unavailable, UsageError
 from dray.views import UpgradeBundle
 

@@ -7,12 +7,12 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.commands import volume
-from dray.cli.storage.core import find_companion_volumes, find_volumes_by_name, list_node_volumes
+from dray.cli.core.storage import find_companion_volumes, find_volumes_by_name, list_node_volumes
 from dray.cli.views.storage import VolumesView
 from dray.errors import Unavailable
 from dray.model import NodeCondition
 from dray.views import Node, ProtectedVolume, StorageAnswer, StoredVolume
-from tests.builders import a_node
+from tests.support.builders import a_node
 
 
 @pytest.mark.parametrize(

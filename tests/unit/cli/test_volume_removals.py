@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.storage.cleanup import summarize_volume_removal
-from dray.cli.storage.inventory import StorageInventory
+from dray.cli.workflows.storage.cleanup import summarize_volume_removal
+from dray.cli.workflows.storage.inventory import StorageInventory
 from dray.views import StorageAnswer, StoredVolume
 
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.console.progress import fit_to_screen, format_progress_cells
+from dray.cli.terminal.progress import fit_to_screen, format_progress_cells
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.model import (
     Canary,
@@ -17,7 +17,7 @@ from dray.model import (
     ServiceModeKind,
 )
 from dray.views import CanaryStatus, ObjectChange, Rollout, RolloutState, Service, SlotState
-from tests.builders import a_record, a_service
+from tests.support.builders import a_record, a_service
 from tests.unit.cli.views.builders import NOW_S, a_service_view
 
 

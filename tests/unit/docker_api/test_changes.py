@@ -21,7 +21,7 @@ from dray.docker_api.core.names import STANDALONE_SERVICES_PROJECT
 from dray.docker_api.core.values import parse_body
 from dray.errors import InvalidRequest, Unimplemented
 from dray.model import Availability, ConfigSpec, IpamPool, NetworkSpec, SecretSpec
-from tests.builders import a_node
+from tests.support.builders import a_node
 
 STACK = {"com.docker.stack.namespace": "shop"}
 

@@ -27,7 +27,7 @@ from dray.model import (
 )
 from dray.names import SchedulerId
 from dray.views import GetStatusResponse, Node, Project, SchedulerStatus
-from tests.builders import CLUSTER_ID, a_node, an_id, an_info, node_id
+from tests.support.builders import CLUSTER_ID, a_node, an_id, an_info, node_id
 
 CLUSTER = ClusterRecord(CLUSTER_ID)
 

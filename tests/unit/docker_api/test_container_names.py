@@ -15,7 +15,7 @@ from dray.docker_api.core.container_names import (
 )
 from dray.model import SlotKey
 from dray.node.agent.core.container_request import format_attempt_container_name
-from tests.builders import task_id
+from tests.support.builders import task_id
 
 SLOTS = {
     "shop_web.1.x": SlotKey("shop", "web", 1),

@@ -20,7 +20,7 @@ from dray.model import (
 )
 from dray.node.runtime.docker.core.image_config import config_from_image
 from dray.views import SlotState, Task
-from tests.builders import a_service, a_slot, node_id, task_id
+from tests.support.builders import a_service, a_slot, node_id, task_id
 
 IMAGES = {
     "sha256:1": config_from_image(

@@ -26,7 +26,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.views import SlotState, Task
-from tests.builders import CLUSTER_ID, a_record, a_service, a_slot, node_id, task_id
+from tests.support.builders import CLUSTER_ID, a_record, a_service, a_slot, node_id, task_id
 
 NAMES = ProjectResources.from_spec(
     ProjectSpec("shop", networks=(NetworkSpec("default", "shop_default"),))

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from dray.deploy.rollout.stability import CRASH_LOOP_TIMEOUT_S, CrashTracker
 from dray.views import SlotState
-from tests.builders import a_service
+from tests.support.builders import a_service
 
 
 def test_a_wait_for_a_turn_does_not_end_a_crash_loop():

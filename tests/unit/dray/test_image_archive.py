@@ -9,7 +9,13 @@ import pytest
 from dray import image_archive
 from dray.errors import FailedPrecondition
 from dray.image_archive import ArchiveReader, compute_chain_ids, omit_held_layers
-from tests.image_archives import build_image_files, compute_digests, pack, read_layers, stream
+from tests.support.image_archives import (
+    build_image_files,
+    compute_digests,
+    pack,
+    read_layers,
+    stream,
+)
 
 LAYERS = (b"base" * 500, b"libraries" * 500, b"app" * 500)
 

@@ -22,7 +22,7 @@ from dray.tls import (
     server,
     server_options,
 )
-from tests.certificates import Authority
+from tests.support.certificates import Authority
 
 _FAR = HostPort("192.0.2.1", 7400)
 

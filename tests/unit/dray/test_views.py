@@ -14,7 +14,7 @@ from dray.convert import codec, from_proto, parse, to_proto
 from dray.errors import InvalidRequest
 from dray.model import Epoch, MemberState, SlotKey
 from dray.names import NodeId, SchedulerId, TaskId
-from tests.builders import an_id
+from tests.support.builders import an_id
 
 CLASSES = {name: getattr(views, name) for name in views.__all__}
 DATACLASSES = {

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dray.cli.app import main
-from dray.cli.exit_status import ExitCode
+from dray.cli.base.exit_status import ExitCode
 from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
 from dray.host.readdressing import HostReaddresser

@@ -8,9 +8,9 @@ import io
 import pytest
 
 from dray.addresses import HostPort
-from dray.cli import connection
 from dray.cli.app import main
-from dray.cli.exit_status import ExitCode
+from dray.cli.base import connection
+from dray.cli.base.exit_status import ExitCode
 from dray.cluster.ports import STORE_PORT
 from dray.errors import FailedPrecondition
 from dray.host import clone_guard
@@ -25,7 +25,7 @@ from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.features.identity.clones import HostRecord, read_host_record, write_host_record
 from dray.node.session import channels
 from dray.views import EtcdStatus, GetStatusResponse, LeaderStatus
-from tests.builders import CLUSTER_ID, an_id, node_id
+from tests.support.builders import CLUSTER_ID, an_id, node_id
 
 ORIGINAL = "192.0.2.2"
 

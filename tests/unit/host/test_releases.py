@@ -19,7 +19,7 @@ from dray.host.layout import HostLayout
 from dray.host.packaged import install_package, remove_package
 from dray.host.store import program
 from dray.host.supervision.daemons import list_daemons
-from tests.bundles import FILES, write_bundle
+from tests.support.bundles import FILES, write_bundle
 
 
 @pytest.fixture

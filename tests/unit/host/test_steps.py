@@ -6,42 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from dray.errors import FailedPrecondition
 from dray.host.layout import HostLayout
 from dray.host.steps import HostOptions, SetupSteps
-
-
-class Daemons:
-    """Notes what is done to the machine's daemons; `broken_at` is a call that fails once."""
-
-    def __init__(self) -> None:
-        self.calls: list[str] = []
-        self.broken_at = ""
-        self.refused = ""
-
-    def _call(self, what: str) -> None:
-        self.calls.append(what)
-        if what == self.refused:
-            raise FailedPrecondition("not here")
-        if what == self.broken_at:
-            self.broken_at = ""
-            raise KeyboardInterrupt
-
-    async def start(self, name: str) -> None:
-        """Start one."""
-        self._call(f"start {name}")
-
-    async def stop(self, name: str) -> None:
-        """End one."""
-        self._call(f"stop {name}")
-
-    async def restart(self, name: str) -> None:
-        """Restart one."""
-        self._call(f"restart {name}")
-
-    async def describe_failure(self, _: str) -> str:
-        """All run."""
-        return ""
+from tests.unit.host.fakes import Daemons
 
 
 @pytest.mark.parametrize("name", ["node", "etcd"])

@@ -16,9 +16,9 @@ from cryptography import x509
 
 from dray.access.authority import CertificateAuthority, read_validity
 from dray.access.ca_rotation import CaBundle
-from dray.cli.access.secret_input import read_passphrase
 from dray.cli.app import main
-from dray.cli.exit_status import UsageError
+from dray.cli.base.exit_status import UsageError
+from dray.cli.workflows.access.secret_input import read_passphrase
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.host.layout import HostLayout
 from dray.host.steps import SetupSteps
@@ -48,7 +48,7 @@ from dray.host.store.generation import read_highest_generation
 from dray.host.store.members import move_etcd_data_aside, restore_set_aside_data
 from dray.host.store.settings import read_member_name_and_address, render_etcd_settings
 from dray.utils.atomic_files import write_file
-from tests.unit.host.test_steps import Daemons
+from tests.unit.host.fakes import Daemons
 
 NOW_S = 1_800_000_000.0
 YEAR_S = 365 * 86_400.0

@@ -22,7 +22,7 @@ from dray.host.supervision.services import ForegroundServiceManager
 from dray.model import NodeCondition
 from dray.tls import Tls
 from dray.utils.http_client import Transport
-from tests.builders import CLUSTER_ID, a_node
+from tests.support.builders import CLUSTER_ID, a_node
 
 
 class Clock(SystemClock):

@@ -10,7 +10,7 @@ import pytest
 from dray.errors import Unavailable
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.commands import cleanup
-from tests.builders import CLUSTER_ID
+from tests.support.builders import CLUSTER_ID
 
 
 async def test_a_failed_stop_is_a_plain_error(

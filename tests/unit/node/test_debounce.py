@@ -9,7 +9,7 @@ from dray.clock import ManualClock
 from dray.model import MemberState, ServiceKey
 from dray.node.dns.debounce import DebouncedViewSource
 from tests.contract.facts.builders import WEB, member
-from tests.unit.node.made_views import Gossip
+from tests.unit.node.gossip_views import Gossip
 
 
 class Follower:

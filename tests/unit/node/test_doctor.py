@@ -12,7 +12,7 @@ from dray.node.network.core.plan import RepairPlan, plan_network_repairs
 from dray.node.network.core.steps import RepairStep, RepairStepKind
 from dray.node.network.core.table.ruleset import BASE_CHAINS
 from dray.node.network.doctor.connectivity import ConnectivityReport
-from tests.unit.node.network.test_plan import (
+from tests.unit.node.network.sample_network import (
     CONFIG,
     END_COMMAND,
     RIGHT,

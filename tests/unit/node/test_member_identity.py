@@ -29,10 +29,10 @@ from dray.node.network.core import ipam
 from dray.node.network.core.attachments import Attachments, parse_attachments, serialize_attachments
 from dray.node.network.core.table.load_balancing import build_service_entries
 from dray.node.network.core.table.moved_members import MovedMembers
-from tests.dns_world import WEB, World, an_asker, an_endpoint, labels_of, texts
-from tests.node_agent import CLUSTER, EPOCH, NODE, a_task, an_entry, task_id
+from tests.support.clusters.dns import WEB, World, an_asker, an_endpoint, labels_of, texts
+from tests.support.clusters.node_agent import CLUSTER, EPOCH, NODE, a_task, an_entry, task_id
+from tests.unit.node.network.balancer_rig import started
 from tests.unit.node.network.builders import LAYOUT, VIP
-from tests.unit.node.network.test_previous_table import started
 
 ADDRESS, NEW_ADDRESS = "10.192.4.20", "10.192.6.20"
 SLOT = SlotKey("shop", "web", 1)

@@ -10,7 +10,7 @@ from dray.model import MemberState, NodeUsage, RouteRequests, ServiceKey
 from dray.node.dns.core.config import ServerCounts
 from dray.node.features.monitoring.metrics import NodeMetrics
 from dray.node.gossip.core.interface import GossipCounters
-from tests.builders import task_id
+from tests.support.builders import task_id
 
 WEB: Final = ServiceKey("shop", "web")
 URL: Final = "https://a.test"

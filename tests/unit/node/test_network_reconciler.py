@@ -12,7 +12,7 @@ from dray.node.features.networking.feature import (
     NetworkReconciler,
 )
 from tests.contract.facts.builders import member
-from tests.unit.node.made_views import Gossip
+from tests.unit.node.gossip_views import Gossip
 
 
 class Machine:

@@ -18,7 +18,7 @@ from dray.host.layout import HostLayout
 from dray.host.upgrade import staging
 from dray.machine.upgrade_job import UpgradeJob
 from dray.node.features.upgrades.feature import NodeUpgrader
-from tests.image_archives import stream
+from tests.support.image_archives import stream
 
 SWITCH = UpgradeOrder("1", UpgradeStep.SWITCH, "0.2.0")
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from tests.e2e.machines import TOKEN
+from tests.e2e.hosts import TOKEN
 from tests.lab import Host, Lab, debian
 from tests.lab.cache import made_once
 from tests.lab.process import Process

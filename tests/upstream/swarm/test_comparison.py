@@ -14,7 +14,7 @@ from typing import Final
 
 import pytest
 
-from tests.e2e.machines import TOKEN, Machines
+from tests.e2e.hosts import TOKEN, Machines
 from tests.lab import Lab, releases, upstream
 from tests.lab.swarm import ENGINE, form_swarm
 from tests.upstream.swarm import resources, services

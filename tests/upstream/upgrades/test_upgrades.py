@@ -14,10 +14,10 @@ from pathlib import Path
 import pytest
 
 from dray.bundle.archive import read_manifest
-from tests import guard
 from tests.lab.wait import wait_for
-from tests.machines.cluster import build_bundle
+from tests.support.plugins import guard
 from tests.upstream.upgrades.world import DIRECTORY, World, derive_bundle
+from tests.vms.cluster import build_bundle
 
 pytestmark = [
     pytest.mark.timeout(1200),

@@ -8,7 +8,7 @@ from typing import Final
 import pytest
 
 from tests.compatibility import volumes
-from tests.compatibility.mixed import MixedCluster, list_running, unpack
+from tests.compatibility.mixed_cluster import MixedCluster, list_running, unpack
 from tests.e2e.cluster import running
 from tests.lab.etcd import EtcdCluster
 from tests.lab.fixtures import LabFactory

@@ -23,10 +23,10 @@ from benchmarks.soak.images import build_archives
 from dray.bundle.archive import unpack_bundle
 from dray.bundle.manifest import MANIFEST_NAME, BundleFile, archive_name, render_manifest
 from dray.cluster.node_messages import GRANT_S
-from tests.machines import root
-from tests.machines.clock import Clock
-from tests.machines.contained import Contained
-from tests.machines.network import Network
+from tests.vms import root
+from tests.vms.clock import Clock
+from tests.vms.contained import Contained
+from tests.vms.network import Network
 
 if sys.version_info >= (3, 14):
     from compression import zstd

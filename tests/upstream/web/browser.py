@@ -11,8 +11,8 @@ import tarfile
 
 from playwright.sync_api import sync_playwright
 
+from tests.conventions.tree import TOP
 from tests.e2e.cluster import DRAY
-from tests.house.tree import TOP
 from tests.lab.process import program_environment
 
 AXE = "axe-core@4.14.1"

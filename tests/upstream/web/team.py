@@ -12,7 +12,7 @@ from typing import NamedTuple
 from playwright.sync_api import Browser, expect, sync_playwright
 
 from tests.e2e.cluster import Cluster
-from tests.e2e.joined import joined_cluster_on
+from tests.e2e.secure_cluster import joined_cluster_on
 from tests.lab.images import Image, image_archive, program_files
 from tests.upstream.web.browser import MARKUP, SCREENSHOTS, TIMEOUT_MS, fetch_axe
 from tests.upstream.web.provider import openid_provider

@@ -8,8 +8,8 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.cluster import DRAY
-from tests.e2e.joined import joined_cluster_on
-from tests.e2e.machines import TOKEN
+from tests.e2e.hosts import TOKEN
+from tests.e2e.secure_cluster import joined_cluster_on
 from tests.lab.process import program_environment
 from tests.upstream.web.browser import MARKUP, SCREENSHOTS, chromium, dashboard
 from tests.upstream.web.team import PHONE

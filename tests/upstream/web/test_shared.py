@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.e2e.cluster import Failed
-from tests.e2e.joined import joined_cluster_on
+from tests.e2e.secure_cluster import joined_cluster_on
 from tests.upstream.web import steps
 from tests.upstream.web.browser import SCREENSHOTS, find_serious_violations
 from tests.upstream.web.team import (

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 import pytest
 
-from dray.cli.context import Context
+from dray.cli.base.context import Context
 from dray.compose import Build, Loaded
 from dray.compose.schema.support import KEY_SUPPORT_TABLE
 from dray.compose.schema.value_types import SupportStatus
@@ -22,7 +22,7 @@ from dray.deploy.images.docker_client import inspect_local_images
 from dray.deploy.options import DeployOptions
 from dray.errors import FailedPrecondition
 from dray.model import ProjectSpec
-from tests.builders import a_service
+from tests.support.builders import a_service
 
 _PREFIX: Final = "services.*.build."
 _SECRETS: Final = {"s": {"environment": "S"}, "f": {"file": "/run/f"}}

@@ -27,7 +27,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.views import Node, SlotState, Task
-from tests.builders import a_node, a_service, an_info
+from tests.support.builders import a_node, a_service, an_info
 
 AMD, ARM = "linux/amd64", "linux/arm64"
 WEB = a_service(image="web")

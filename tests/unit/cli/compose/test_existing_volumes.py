@@ -27,7 +27,7 @@ from dray.views import (
     ListNodesResponse,
     Node,
 )
-from tests.builders import a_container, a_node, a_service
+from tests.support.builders import a_container, a_node, a_service
 
 HERE = Placement((PlacementConstraint("node.hostname", ConstraintOp.EQUAL, "n1"),))
 

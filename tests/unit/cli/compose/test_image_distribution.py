@@ -14,8 +14,14 @@ from dray.deploy.images.transfers import TransferDisplay
 from dray.errors import InvalidRequest, NotFound, ResourceExhausted, Unavailable
 from dray.model import NodeCondition
 from dray.views import LoadImageResponse, Node
-from tests.builders import a_node, an_info
-from tests.image_archives import build_image_files, compute_digests, pack, read_layers, stream
+from tests.support.builders import a_node, an_info
+from tests.support.image_archives import (
+    build_image_files,
+    compute_digests,
+    pack,
+    read_layers,
+    stream,
+)
 
 REFERENCE = "web:dray-0123456789ab"
 LAYERS = (b"base", b"libraries", b"app")

@@ -12,7 +12,7 @@ from dray.deploy.images.image_pins import pin_images
 from dray.errors import FailedPrecondition, NotFound, Unavailable, Unimplemented
 from dray.model import ImagePin, NodeCondition, ProjectSpec, PullPolicy, ServiceSpec
 from dray.views import GetProjectResponse, ImageInfo, ImageQuery, ListTasksResponse, SlotState, Task
-from tests.builders import a_service, a_slot
+from tests.support.builders import a_service, a_slot
 
 TAG = "example.com/app:latest"
 OLD, NEW = "sha256:" + "1" * 64, "sha256:" + "2" * 64

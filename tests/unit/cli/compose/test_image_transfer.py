@@ -21,7 +21,7 @@ from dray.errors import Unavailable
 from dray.images import is_sent, sent_reference
 from dray.model import NodeCondition, ProjectSpec
 from dray.views import ImageIdentity, ListNodesResponse, LoadImageResponse, Node
-from tests.builders import a_node, a_service
+from tests.support.builders import a_node, a_service
 
 ID = "sha256:0123456789abcdef0123"
 

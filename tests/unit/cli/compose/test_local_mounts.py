@@ -21,7 +21,7 @@ from dray.compose.mounts.mount_plan import ClusterFacts, MountPlan, plan_mounts
 from dray.deploy.local_files import build_cluster_facts, read_mount_source
 from dray.files import DiskFiles
 from dray.model import ContainerSpec, Mount, MountKind, ProjectSpec
-from tests.builders import an_info
+from tests.support.builders import an_info
 from tests.unit.cli.views.builders import a_node_view
 
 REMOTE = ClusterFacts()

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.context import Context
-from dray.cli.settings import CliSettings
+from dray.cli.base.context import Context
+from dray.cli.base.settings import CliSettings
 from dray.deploy.images.prepull import prepull_images
 from dray.errors import (
     DrayError,
@@ -35,7 +35,7 @@ from dray.views import (
     SlotState,
     Task,
 )
-from tests.builders import a_container, a_service, a_slot
+from tests.support.builders import a_container, a_service, a_slot
 
 NEW = "nginx:1.29"
 GONE = NotFound("manifest unknown", context={"image": NEW})

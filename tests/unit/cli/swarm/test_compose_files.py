@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from dray.cli.swarm.core.compose_files import StackFiles, generate_stack_files
-from dray.cli.swarm.core.node_mapping import match_nodes
-from dray.cli.swarm.core.snapshot import SwarmSnapshot, group_into_stacks
+from dray.cli.workflows.swarm.core.compose_files import StackFiles, generate_stack_files
+from dray.cli.workflows.swarm.core.node_mapping import match_nodes
+from dray.cli.workflows.swarm.core.snapshot import SwarmSnapshot, group_into_stacks
 from dray.compose import Loaded, LoadRequest, load
 from dray.compose.canonical.yaml_output import dump_config_yaml
 from dray.docker_api.core.names import index_resource_names
@@ -26,7 +26,7 @@ from tests.unit.cli.swarm.builders import (
     a_network,
     a_swarm_node,
 )
-from tests.unit.docker_api.test_services import NAMES, PROJECT, SPEC
+from tests.unit.docker_api.sample_service import NAMES, PROJECT, SPEC
 
 PATH = "/swarm/shop/compose.yaml"
 NODES = tuple(map(a_swarm_node, ("n1", "n2", "n3")))

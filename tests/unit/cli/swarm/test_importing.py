@@ -3,27 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-import io
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from dray.cli.context import Context
-from dray.cli.settings import CliSettings
-from dray.cli.swarm.core.plan import MigrationPlan
-from dray.cli.swarm.importing import select_steps, write_migration_plan
-from dray.cli.swarm.output_directory import freeze_stack_files
+from dray.cli.workflows.swarm.core.plan import MigrationPlan
+from dray.cli.workflows.swarm.importing import select_steps, write_migration_plan
+from dray.cli.workflows.swarm.output_directory import freeze_stack_files
 from dray.docker_api.core.values import Json
 from dray.errors import FailedPrecondition
 from tests.unit.cli.swarm.builders import a_listed_service, a_network
-from tests.unit.cli.swarm.test_engine import FakeEngine
-
-
-def a_context(**environment: str) -> Context:
-    """Return a context whose output nobody reads."""
-    settings = CliSettings(environment=tuple(environment.items()))
-    return Context(settings, io.StringIO(), io.StringIO())
+from tests.unit.cli.swarm.fakes import FakeEngine, a_context
 
 
 def planned(folder: Path, *services: Json, **environment: str) -> MigrationPlan:

@@ -6,20 +6,20 @@ from typing import Any
 
 import pytest
 
-from dray.cli.swarm.core.node_mapping import match_nodes
-from dray.cli.swarm.core.plan import (
+from dray.cli.workflows.swarm.core.node_mapping import match_nodes
+from dray.cli.workflows.swarm.core.plan import (
     MigrationPlan,
     MigrationStrategy,
     ServiceMigration,
     StackFileInfo,
     plan_migration,
 )
-from dray.cli.swarm.core.snapshot import SwarmSnapshot, group_into_stacks
-from dray.cli.views.swarm import SwarmPlanView
+from dray.cli.workflows.swarm.core.snapshot import SwarmSnapshot, group_into_stacks
+from dray.cli.workflows.swarm.core.views import SwarmPlanView
 from dray.docker_api.core.values import Json
 from dray.model import Availability, NodeCondition
 from dray.views import Node
-from tests.builders import a_node, an_info
+from tests.support.builders import a_node, an_info
 from tests.unit.cli.swarm.builders import (
     a_listed_service,
     a_listed_task,

@@ -18,7 +18,7 @@ from dray.model import (
     TaskUsage,
 )
 from dray.views import Node, Rollout, RolloutState, Service, SlotState, SlotStateCount, Task
-from tests.builders import CLUSTER_ID, GIB, a_record, a_service, a_slot, node_id, task_id
+from tests.support.builders import CLUSTER_ID, GIB, a_record, a_service, a_slot, node_id, task_id
 
 __all__ = ["NOW_S", "a_node_view", "a_service_view", "a_task_view"]
 

@@ -8,7 +8,7 @@ from dray.cli.views.cost import compute_costs
 from dray.model import NodeCapacity, NodeCondition, ResourceReservations
 from dray.names import NodeId
 from dray.views import Node, SlotState, Task
-from tests.builders import GIB, a_key, a_node, a_slot, an_info, node_id, reserving
+from tests.support.builders import GIB, a_key, a_node, a_slot, an_info, node_id, reserving
 
 
 def a_machine(number: int, price: str, *, is_manager: bool = False) -> Node:

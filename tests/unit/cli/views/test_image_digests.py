@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dray.cli.views.lists import HistoryView
 from dray.model import ImagePin
-from tests.builders import a_record, a_service
+from tests.support.builders import a_record, a_service
 
 
 def test_history_shows_the_pinned_digest() -> None:

@@ -8,14 +8,18 @@ from pathlib import Path
 from typing import Final
 
 KEPT: Final = Path(__file__).with_name("json_names.txt")
-VIEWS: Final = Path(__file__).parents[4] / "cli" / "views"
+TOP: Final = Path(__file__).parents[4]
+VIEWS: Final = {
+    **{path.stem: path for path in (TOP / "cli/views").glob("*.py")},
+    "swarm": TOP / "cli/workflows/swarm/core/views.py",
+}
 
 
 def offered() -> dict[str, set[str]]:
     """Return the names that each view gives its values in `plain`, as its source has them."""
     return {
-        f"{path.stem}.{where}": names
-        for path in sorted(VIEWS.glob("*.py"))
+        f"{module}.{where}": names
+        for module, path in sorted(VIEWS.items())
         for where, names in _named(ast.parse(path.read_text("utf-8")))
     }
 

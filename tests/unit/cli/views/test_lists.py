@@ -38,7 +38,7 @@ from dray.views import (
     SlotState,
     SlotStateCount,
 )
-from tests.builders import a_port, a_record, a_slot, node_id, task_id
+from tests.support.builders import a_port, a_record, a_slot, node_id, task_id
 from tests.unit.cli.views.builders import NOW_S, a_node_view, a_task_view
 
 

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import pytest
 
-from dray.cli.ui.core.cluster import ClusterState
-from dray.cli.ui.sources import PageDataSources
+from dray.cli.dashboard.core.cluster import ClusterState
+from dray.cli.dashboard.sources import PageDataSources
 from dray.cli.web.guard import Tokens
 from dray.cli.web.panels import LOADER_BY_PANEL
 from dray.cli.web.serving import create_app
@@ -28,7 +28,7 @@ from dray.views import (
     TransferProgress,
     WatchResponse,
 )
-from tests.screen.cluster import HEADER, NOW_S, FakeClient, a_screen_task, shop
+from tests.support.tui.cluster import HEADER, NOW_S, FakeClient, a_screen_task, shop
 
 WEB = "project=shop&service=web"
 PAGES = (

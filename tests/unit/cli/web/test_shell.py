@@ -8,7 +8,7 @@ import contextlib
 import pytest
 from starlette.websockets import WebSocket
 
-from dray.cli.ui.sources import PageDataSources
+from dray.cli.dashboard.sources import PageDataSources
 from dray.cli.web.caller import SCOPE_KEY, Caller
 from dray.cli.web.shell import QUEUED_INPUTS_MAX, UNACKNOWLEDGED_OUTPUTS_MAX, relay_shell
 from dray.errors import PermissionDenied

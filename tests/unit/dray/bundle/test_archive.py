@@ -12,7 +12,7 @@ import pytest
 from dray.bundle.archive import read_manifest, unpack_bundle, verify_bundle
 from dray.bundle.manifest import check_platform, parse_manifest, render_manifest
 from dray.errors import FailedPrecondition, InvalidRequest
-from tests.bundles import FILES, make_manifest, write_archive, write_bundle
+from tests.support.bundles import FILES, make_manifest, write_archive, write_bundle
 
 MANIFEST = ("1.0/bundle.json", render_manifest(make_manifest("1.0")))
 MEMBERS = [(f"1.0/{name}", data) for name, data in FILES.items()]

@@ -8,7 +8,7 @@ import pytest
 
 from dray.cluster.docker_sockets import Access, ClusterSockets, access_of, with_cluster
 from dray.model import BindOptions, Mount, MountKind
-from tests.builders import a_container
+from tests.support.builders import a_container
 
 SOCKETS = ClusterSockets("/c/all", "/c/ask")
 

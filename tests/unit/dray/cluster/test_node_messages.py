@@ -63,7 +63,16 @@ from dray.model import (
 )
 from dray.names import SchedulerId, id_bytes
 from dray.views import Orphan
-from tests.builders import CLUSTER_ID, EPOCH, a_node, a_task, an_id, an_info, node_id, task_id
+from tests.support.builders import (
+    CLUSTER_ID,
+    EPOCH,
+    a_node,
+    a_task,
+    an_id,
+    an_info,
+    node_id,
+    task_id,
+)
 
 REVISION = StoreRevision(9)
 UPS: dict[str, Up] = {

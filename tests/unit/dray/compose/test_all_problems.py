@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.compose import LoadRequest, Rejected, load
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.compose_cases.files import FOLDER, MemoryFiles
 
 _EVERYTHING = """\
 services:

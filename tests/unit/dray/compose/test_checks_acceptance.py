@@ -12,7 +12,7 @@ from dray.compose.schema.support import KEY_SUPPORT_TABLE, VALUE_SUPPORT_TABLE
 from dray.compose.schema.value_types import SupportStatus
 from dray.errors import InvalidRequest
 from dray.scheduler.commands.core.rules.checks import check_project
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.compose_cases.files import FOLDER, MemoryFiles
 
 # A value for each key that is refused and that a project can hold; of rows below others, the top.
 REFUSED: Final[dict[str, Any]] = {

@@ -8,8 +8,8 @@ import pytest
 
 from dray.compose.checks.engine import stop_first_reason
 from dray.model import NetworkMode
-from tests.compose_cases.files import MemoryFiles
-from tests.compose_views import a_config, project_of
+from tests.support.compose_cases.files import MemoryFiles
+from tests.support.compose_configs import a_config, project_of
 
 MIB = str(1024 * 1024)
 _FAR = {"propagation": "far"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.compose import Loaded, LoadRequest, load
-from tests.compose_cases.files import MemoryFiles
+from tests.support.compose_cases.files import MemoryFiles
 
 
 def messages(service: str, files: dict[str, str], rest: str = "", **environment: str) -> str:

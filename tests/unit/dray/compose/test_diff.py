@@ -8,7 +8,7 @@ import pytest
 
 from dray.compose.changes.diff import Change, ProjectDiff, ServiceDiff, ServiceEffect, diff_projects
 from dray.model import ProjectSpec
-from tests.compose_views import a_config, project_of
+from tests.support.compose_configs import a_config, project_of
 
 Config = Mapping[str, object]
 

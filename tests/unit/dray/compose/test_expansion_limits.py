@@ -11,7 +11,7 @@ from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.scheduler.commands.core.rules.checks import REPLICAS_MAX
 from dray.scheduler.commands.core.rules.contents import CONTENTS_MAX
 from dray.scheduler.commands.core.transaction import REVISION_COUNTERS_MAX
-from tests.compose_cases.files import MemoryFiles
+from tests.support.compose_cases.files import MemoryFiles
 
 BIG = "x" * 512_000
 FILES = {

@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from dray.compose import Loaded, LoadRequest, Rejected, load
+from dray.compose import Loaded, Rejected
 from dray.compose.canonical.yaml_output import dump_config_yaml, escape_dollars
 from dray.compose.changes.diff import diff_projects
 from dray.compose.export import HIDDEN_VALUE_PLACEHOLDER, export_project, hide_sensitive_values
 from dray.model import ImagePin, ProjectSpec
-from tests.builders import a_service
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.builders import a_service
+from tests.unit.dray.compose.loading import load_project, load_text
 
 CONTAINER = """
 services:
@@ -106,20 +106,6 @@ services:
     deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}
 volumes: {data: }
 """.replace("HASH", "a" * 53)
-
-
-def load_text(text: str) -> Loaded | Rejected:
-    """Load one file as the project shop."""
-    request = LoadRequest((f"{FOLDER}/compose.yaml",), project_name="shop")
-    return load(request, MemoryFiles({"compose.yaml": text, "key.txt": "hunter2"}))
-
-
-def load_project(text: str) -> ProjectSpec:
-    """Load a file that `dray up` accepts."""
-    loaded = load_text(text)
-    assert isinstance(loaded, Loaded), loaded
-    assert loaded.refusals == ()
-    return loaded.project
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,8 @@ import pytest
 from dray.compose import Loaded, LoadRequest, load
 from dray.compose.checks.acceptance import find_contradictions
 from dray.model import ProjectSpec
-from tests.builders import a_service
-from tests.compose_cases.files import MemoryFiles
+from tests.support.builders import a_service
+from tests.support.compose_cases.files import MemoryFiles
 
 STEP = 40  # services
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from dray.compose import PROBLEMS_MAX, LoadRequest, Problem, Rejected, load
-from tests.compose_cases.files import FOLDER, MemoryFiles, places_of, problems_of
-from tests.compose_cases.mistakes import MISTAKES
+from tests.support.compose_cases.files import FOLDER, MemoryFiles, places_of, problems_of
+from tests.support.compose_cases.mistakes import MISTAKES
 
 _KINDS_MIN = 120
 

@@ -12,7 +12,7 @@ from dray.cli.app import main
 from dray.compose.schema.json_schema import JSON_SCHEMA_DIALECT, compose_schema
 from dray.compose.schema.keys import key_paths
 from dray.compose.schema.xdray_keys import PROJECT_KEYS, SERVICE_KEYS
-from tests.json_schema import violations
+from tests.support.json_schema import violations
 
 SCHEMA = compose_schema()
 

@@ -12,7 +12,7 @@ from dray.compose.parse.sops import SopsFormat, restrict_key_types
 from dray.deploy.images.building import _pass_resolved_secrets
 from dray.errors import FailedPrecondition
 from dray.files import DiskFiles
-from tests.fakes.sops import encrypt, install_fake_sops
+from tests.support.fakes.sops import encrypt, install_fake_sops
 
 FORMATS = [kind.value for kind in SopsFormat]
 WITH_SECRET = "services: {web: {image: web, secrets: [pw]}}\nsecrets:\n  pw: "

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.compose_cases.files import canonical_of, places_of, problems_of
+from tests.support.compose_cases.files import canonical_of, places_of, problems_of
 
 STACK = {"deploy": {"placement": {"constraints": ["node.role == manager"]}}}
 LIMITED = {"deploy": {"replicas": 2, "resources": {"limits": {"memory": "1g"}}}}

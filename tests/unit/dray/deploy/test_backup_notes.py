@@ -6,7 +6,7 @@ import pytest
 
 from dray.deploy.deployment import select_services
 from dray.deploy.notes import list_backup_notes
-from tests.unit.dray.compose.test_export import load_project
+from tests.unit.dray.compose.loading import load_project
 
 DATA = "/var/lib/postgresql/data"
 BACKUP = "x-dray: {backup: {to: offsite}}"

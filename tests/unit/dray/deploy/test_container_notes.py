@@ -6,7 +6,7 @@ import pytest
 
 from dray.compose import Loaded
 from dray.deploy.container_notes import list_container_warnings
-from tests.compose_views import project_of
+from tests.support.compose_configs import project_of
 
 SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
 

@@ -10,7 +10,7 @@ from dray.deploy.volume_checks import STALE_PROBLEM_S, VERDICT_TIMEOUT_S, check_
 from dray.errors import Unavailable
 from dray.model import Mount, MountKind, ProjectSpec, VolumeSpec
 from dray.views import ListReplicatedVolumesResponse, Replica, ReplicatedVolume
-from tests.builders import a_container, a_service
+from tests.support.builders import a_container, a_service
 
 PROTECTED = ReplicatedVolume("shop", "data", "shop_data", "n1", 2, (Replica("n2", 1.0),))
 BROKEN = replace(PROTECTED, replicas=(), problem="it was not converted: n1 lacks btrfs-progs")

@@ -10,7 +10,7 @@ from dray.deploy.run_overrides import RunOverrides
 from dray.deploy.run_plan import plan_run
 from dray.errors import FailedPrecondition, UsageError
 from dray.model import FileMount, Mount, MountKind, ProjectSpec, SecretSpec, VolumeSpec
-from tests.builders import a_container, a_service
+from tests.support.builders import a_container, a_service
 
 CONTAINER = replace(
     a_container(),

@@ -15,7 +15,7 @@ from dray.errors import DeadlineExceeded, DrayError, FailedPrecondition, PeerMis
 from dray.host.live_restore import fetch_docker_info
 from dray.machine import engine_client
 from dray.machine.engine_client import EngineClient, dial_unix_socket
-from tests.fakes.scripted_engine import Response, ScriptedEngine
+from tests.support.fakes.scripted_engine import Response, ScriptedEngine
 
 
 def engine_responding(response: Response, api_version: str = "1.48") -> ScriptedEngine:

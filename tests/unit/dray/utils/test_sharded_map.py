@@ -9,7 +9,7 @@ import pytest
 
 from dray.names import TaskId
 from dray.utils.sharded_map import ShardedMap, ShardedMapView, changed_keys
-from tests.builders import task_id
+from tests.support.builders import task_id
 
 
 def test_a_view_does_not_change() -> None:

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import dataclasses
 import hashlib
-import itertools
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -54,44 +53,29 @@ from dray.node.runtime.interface import (
     Refused,
     RuntimeEventKind,
 )
-from tests.fakes.engine import Call, FakeEngine, FakeProgram
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import CLUSTER, EPOCH, IMAGE, NODE, Rig, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import (
+    CLUSTER,
+    EPOCH,
+    IMAGE,
+    NODE,
+    a_task,
+    an_entry,
+    task_id,
+)
+from tests.support.fakes.engine import Call
+from tests.support.fakes.runtime import FakeRuntime
+from tests.unit.node.agent.rig import CRASHES, ENDS, FAILS_HOOK, SICK, FakeRig, running
 
 S = AttemptState
-CRASHES = ("crash",)
-ENDS = ("end",)
-FAILS_HOOK = ("hook",)
-SICK = ("check",)
-PROGRAMS: dict[tuple[str, ...], FakeProgram] = {
-    CRASHES: FakeProgram(exit_code=3),
-    ENDS: FakeProgram(exit_code=0),
-    FAILS_HOOK: FakeProgram(exit_code=2),
-    SICK: FakeProgram(exit_code=22, output=((LogStream.STDERR, b"HTTP 502\nBad Gateway"),)),
-}
 NEVER = RestartPolicy(RestartCondition.NONE)
 LATER = RestartPolicy(delay_s=60.0)
 AT_ONCE = RestartPolicy(delay_s=0.0)
-
-
-class FakeRig(Rig):
-    """A machine with the fake engine and one image."""
-
-    def __init__(self, folder: Path) -> None:
-        seconds = itertools.count(1_700_000_000)
-        self.engine = FakeEngine(lambda: float(next(seconds)), images=[IMAGE], programs=PROGRAMS)
-        super().__init__(folder, lambda: FakeRuntime(self.engine))
 
 
 @pytest.fixture
 def rig(tmp_path: Path) -> FakeRig:
     """Return a machine."""
     return FakeRig(tmp_path / "node")
-
-
-def running(rig: FakeRig) -> list[str]:
-    """Return the names of the containers that run."""
-    return sorted(c.seen().name for c in rig.engine.containers.values() if c.is_running)
 
 
 async def test_an_assigned_task_runs_and_is_published(rig: FakeRig) -> None:

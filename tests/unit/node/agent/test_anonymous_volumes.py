@@ -14,9 +14,9 @@ from dray.node.agent.core.anonymous_volumes import list_anonymous_mount_paths
 from dray.node.agent.core.container_request import AttemptSpec, build_container_request
 from dray.node.runtime.interface import ContainerNetwork
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
-from tests.fakes.engine import FakeEngine, FakeProgram
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry
+from tests.support.clusters.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry
+from tests.support.fakes.engine import FakeEngine, FakeProgram
+from tests.support.fakes.runtime import FakeRuntime
 
 SLOW_TO_STOP = ("slow",)
 NEXT = 2 << 120  # number of a task whose id, and so its container's name, begins differently

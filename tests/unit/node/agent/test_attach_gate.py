@@ -8,7 +8,7 @@ from dray.clock import SystemClock
 from dray.errors import FailedPrecondition
 from dray.node.agent.core.task import ContainerExited, StepFailed, StepRejected
 from dray.node.agent.tasks import attach_gate
-from tests.node_agent import task_id
+from tests.support.clusters.node_agent import task_id
 
 
 @pytest.mark.parametrize(("timeout_s", "event"), [(60.0, StepFailed), (0.0, StepRejected)])

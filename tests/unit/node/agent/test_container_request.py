@@ -48,7 +48,7 @@ from dray.node.agent.core.published_endpoints import build_service_facts, list_d
 from dray.node.agent.core.task import TaskState
 from dray.node.runtime.core.volumes import filter_removable_volumes, plan_volumes
 from dray.node.runtime.interface import ContainerNetwork, Refused, Volume
-from tests.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
 
 DB = ServiceKey("shop", "db")
 

@@ -9,8 +9,8 @@ import pytest
 
 from dray.model import AttemptState, Mount, MountKind, ServiceKey
 from dray.node.agent.null_adapters import SingleDockerNetwork
-from tests.node_agent import a_task, an_entry, task_id
-from tests.node_machine import Machine
+from tests.support.clusters.checked_node import Machine
+from tests.support.clusters.node_agent import a_task, an_entry, task_id
 
 
 @pytest.mark.parametrize("has_data", [False, True])

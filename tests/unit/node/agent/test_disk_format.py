@@ -41,7 +41,7 @@ from dray.node.agent.disk.disk_format import (
 from dray.node.interfaces import NetworkConfig, NetworkPeer
 from dray.node.system.files import read_file
 from dray.utils.atomic_files import write_file
-from tests.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
 
 
 def config() -> NodeConfig:

@@ -18,10 +18,10 @@ from dray.errors import Unavailable
 from dray.model import Confinement, Mount, MountKind
 from dray.node.agent.agent import AgentDependencies
 from dray.node.agent.tasks.docker_sockets import DockerSockets
-from tests.builders import a_container
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import Rig, a_task, an_entry
+from tests.support.builders import a_container
+from tests.support.clusters.node_agent import Rig, a_task, an_entry
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 SOCKET = Mount(MountKind.BIND, "/var/run/docker.sock", "/docker.sock", read_only=True)
 SPEC = replace(a_container(), mounts=(SOCKET,))
@@ -63,7 +63,8 @@ async def test_a_tenants_task_never_gets_the_engines(tmp_path: Path, monkeypatch
     """It waits on a node that does not serve the cluster's API."""
     sockets = DockerSockets(tmp_path / "engine", tmp_path)
     monkeypatch.setattr(
-        "tests.node_agent.AgentDependencies", partial(AgentDependencies, docker_sockets=sockets)
+        "tests.support.clusters.node_agent.AgentDependencies",
+        partial(AgentDependencies, docker_sockets=sockets),
     )
     entry = an_entry(confinement=Confinement(), mounts=(SOCKET,))
     engine = FakeEngine(SystemClock().unix_s, images=(entry.template.container.image.reference,))

@@ -9,9 +9,9 @@ import pytest
 from dray.model import AttemptState, Health
 from dray.node.agent.disk.data_directory import DataDirectory
 from dray.node.agent.tasks import engine_outage
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import a_task
-from tests.unit.node.agent.test_agent import FakeRig
+from tests.support.clusters.node_agent import a_task
+from tests.support.fakes.runtime import FakeRuntime
+from tests.unit.node.agent.rig import FakeRig
 
 
 @pytest.fixture

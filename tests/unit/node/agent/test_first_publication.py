@@ -10,8 +10,8 @@ import pytest
 from dray.model import AttemptState, Health, ServiceKey
 from dray.node.agent import agent
 from dray.node.agent.null_adapters import NullDiscovery
-from tests.node_agent import a_task
-from tests.unit.node.agent.test_agent import FakeRig
+from tests.support.clusters.node_agent import a_task
+from tests.unit.node.agent.rig import FakeRig
 
 WEB = ServiceKey("shop", "web")
 

@@ -24,8 +24,8 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
 )
 from dray.views import ImageFetch
-from tests.fakes.engine import Call, FakeEngine
-from tests.fakes.runtime import FakeRuntime
+from tests.support.fakes.engine import Call, FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 NEW = ImageFetch("web:2")
 

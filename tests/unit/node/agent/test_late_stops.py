@@ -14,8 +14,8 @@ from dray.model import AttemptState, Endpoint, EndpointView, FaultKind, MemberSt
 from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON, may_have_lost_successor
 from dray.node.agent.null_adapters import EmptyView
 from dray.node.system.faults import FaultRegistry
-from tests.node_agent import EPOCH, NODE, a_task, task_id
-from tests.node_machine import Machine
+from tests.support.clusters.checked_node import Machine
+from tests.support.clusters.node_agent import EPOCH, NODE, a_task, task_id
 
 ORDER = replace(a_task(stop=True), needs_successor=True)
 ALIVE, SUSPECT, DEAD = MemberState.ALIVE, MemberState.SUSPECT, MemberState.DEAD

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dray.cluster.node_messages import GRANT_S, Grant, GrantReply
 from dray.node.agent.core.leases import PENDING_REQUESTS_MAX, LeaseClaim, LeaseTable
-from tests.builders import a_slot, task_id
+from tests.support.builders import a_slot, task_id
 
 TASK, SLOT = task_id(1), a_slot()
 

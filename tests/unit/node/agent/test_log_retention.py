@@ -9,7 +9,7 @@ import pytest
 from dray.model import SlotKey
 from dray.node.agent.logs import core
 from dray.node.agent.logs.core import ArchivedLog, LogRetention, parse_file_name, select_expired
-from tests.node_agent import task_id
+from tests.support.clusters.node_agent import task_id
 
 
 def a_log(name: str, removed_unix_s: int, size_bytes: int = 1) -> ArchivedLog:

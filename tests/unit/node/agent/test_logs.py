@@ -21,9 +21,9 @@ from dray.node.agent.logs.reader import QUEUE_LINES_MAX, LogReader
 from dray.node.runtime.interface import LogChunk, LogStream
 from dray.views import LogLine, LogLines, LogNotice, LogPosition, LogPositions, LogQuery
 from dray.views import LogStream as LineStream
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import IMAGE, Rig, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import IMAGE, Rig, a_task, an_entry, task_id
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 S = AttemptState
 

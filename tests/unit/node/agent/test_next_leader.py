@@ -14,7 +14,7 @@ from dray.clock import ManualClock
 from dray.model import Member, MemberState, ReachKind, WitnessEvidence
 from dray.node.agent.null_adapters import EmptyView, NullDiscovery
 from dray.node.session.leader_failover import is_host_unresponsive, wait_for_next_leader
-from tests.builders import node_id
+from tests.support.builders import node_id
 
 LEADER, OTHER, DEAD = (HostPort(f"10.0.0.{number}", 7400) for number in (1, 2, 3))
 

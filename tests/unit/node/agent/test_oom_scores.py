@@ -4,7 +4,7 @@ import pytest
 
 from dray.model import Mount, MountKind, ResourceLimits
 from dray.node.agent.core.oom_scores import choose_oom_score
-from tests.node_agent import an_entry
+from tests.support.clusters.node_agent import an_entry
 
 
 @pytest.mark.parametrize(

@@ -34,7 +34,7 @@ from dray.node.agent.core.peers import (
 from dray.node.agent.disk.disk_format import pack_config
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkPeer
-from tests.builders import a_node, a_snapshot
+from tests.support.builders import a_node, a_snapshot
 
 OWN, PEER, OTHER = (NodeId(id_text(number.to_bytes(16, "big"))) for number in (1, 2, 3))
 BEFORE = (

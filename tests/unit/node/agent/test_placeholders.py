@@ -33,9 +33,18 @@ from dray.node.agent.tasks.contents import Content, ContentFileStore, TemplateRe
 from dray.node.runtime.core.volumes import VolumePlan, plan_volumes
 from dray.node.runtime.interface import Refused
 from dray.templates.swarm import expand_file_content
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import CLUSTER, IMAGE, NODE, Contents, Rig, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import (
+    CLUSTER,
+    IMAGE,
+    NODE,
+    Contents,
+    Rig,
+    a_task,
+    an_entry,
+    task_id,
+)
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 
 def filled(

@@ -10,8 +10,8 @@ import pytest
 
 from dray.model import AttemptState
 from dray.node.runtime.interface import RefusalKind, Refused
-from tests.fakes.runtime import FakeRuntime
-from tests.node_machine import Machine
+from tests.support.clusters.checked_node import Machine
+from tests.support.fakes.runtime import FakeRuntime
 
 
 def set_back(file: Path, state: str) -> None:

@@ -12,7 +12,7 @@ from dray.model import AttemptState, Dependency, TaskSpecEntry
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.shutdown import list_tasks_without_dependents, stop_without_agent
 from dray.node.runtime.interface import Container, ContainerIdentity, ContainerState
-from tests.node_agent import CLUSTER, a_task, an_entry
+from tests.support.clusters.node_agent import CLUSTER, a_task, an_entry
 
 S = AttemptState
 NEEDS = {"web": "api", "api": "db"}

@@ -23,9 +23,9 @@ from dray.node.guard.process import (
     find_due_signals,
     signal_container,
 )
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import IMAGE, Rig, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import IMAGE, Rig, a_task, an_entry, task_id
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 S = AttemptState
 SLOT = SlotKey("shop", "web", 1)

@@ -13,9 +13,9 @@ from dray.node.runtime.interface import VolumeRequest
 from dray.node.volumes.directories import parse_userns_offset
 from dray.node.volumes.transfers import VolumeTransfers
 from dray.views import VolumeTarget
-from tests.builders import CLUSTER_ID
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
+from tests.support.builders import CLUSTER_ID
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 MADE = VolumeSpec("data", "data")
 SHARE = (("device", ":/srv"), ("o", "addr=192.0.2.1"), ("type", "nfs"))

@@ -24,7 +24,7 @@ from dray.model import (
     RestartPolicy,
 )
 from dray.node.agent.agent import AgentDependencies
-from dray.node.agent.core.container_request import AttemptSpec, build_container_request
+from dray.node.agent.core.container_request import build_container_request
 from dray.node.agent.tasks.contents import Content, ContentFileStore
 from dray.node.agent.tasks.images import TaskImageProvider
 from dray.node.features.images import feature
@@ -39,19 +39,13 @@ from dray.node.runtime.interface import (
     RegistryCredentials,
 )
 from dray.views import ImageLookup
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.image_archives import stream
-from tests.node_agent import CLUSTER, Contents, Rig, a_task, an_entry
+from tests.support.clusters.node_agent import Contents, Rig, a_task, an_entry
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
+from tests.support.image_archives import stream
+from tests.unit.node.agent.rig import PINNED, a_work
 
-PINNED = "example.com/app:latest@sha256:" + "1" * 64
 LOGIN = b'{"username": "me", "password": "new"}'
-
-
-def a_work(policy: PullPolicy = PullPolicy.MISSING) -> AttemptSpec:
-    """Return an attempt with the pinned image."""
-    entry = an_entry(image=ImageOptions(PINNED, pull_policy=policy))
-    return AttemptSpec(CLUSTER, "n1", a_task(), entry, ProjectParts("shop"), 1)
 
 
 def a_runtime(*images: str) -> FakeRuntime:
@@ -112,7 +106,8 @@ async def test_a_task_runs_with_the_image_of_another_node(tmp_path: Path, monkey
         await load(export_image(a_runtime(PINNED), ImageLookup(PINNED)))
 
     monkeypatch.setattr(
-        "tests.node_agent.AgentDependencies", partial(AgentDependencies, fetch_peer_image=peer)
+        "tests.support.clusters.node_agent.AgentDependencies",
+        partial(AgentDependencies, fetch_peer_image=peer),
     )
     node = await asyncio.to_thread(Rig, tmp_path / "n", a_runtime)
     async with node.daemon():

@@ -21,9 +21,9 @@ from dray.node.agent.tasks.images import PlatformChecker
 from dray.node.agent.tasks.task_steps import TaskStepExecutor
 from dray.node.core.running_requests import TcpConnection
 from dray.node.runtime.interface import ContainerNetwork, ContainerState, CreateResult
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import CLUSTER, IMAGE, Contents, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import CLUSTER, IMAGE, Contents, a_task, an_entry, task_id
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 GRACE_S = 10.0
 ADDRESS = "10.192.0.2"

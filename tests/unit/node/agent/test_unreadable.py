@@ -14,9 +14,9 @@ import structlog.testing
 from dray.model import AttemptState, SlotKey
 from dray.names import TaskId
 from dray.node.runtime.interface import Container
-from tests.fakes.engine import FakeContainer
-from tests.node_agent import a_task, task_id
-from tests.unit.node.agent.test_agent import FakeRig, running
+from tests.support.clusters.node_agent import a_task, task_id
+from tests.support.fakes.engine import FakeContainer
+from tests.unit.node.agent.rig import FakeRig, running
 
 S = AttemptState
 

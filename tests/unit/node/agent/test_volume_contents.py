@@ -13,7 +13,7 @@ from dray.model import AttemptState
 from dray.node.agent.core.task import TaskState
 from dray.node.runtime.interface import MountedVolume
 from dray.node.session.reports import ENTRIES_MAX, AnonymousVolumeInspector, has_files
-from tests.builders import a_slot, task_id
+from tests.support.builders import a_slot, task_id
 
 VOLUMES = (NodeVolume("shop", "db.1.abcdef@/data", "old"), NodeVolume("shop", "data", "named"))
 

@@ -18,9 +18,9 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.node.runtime.interface import RefusalKind, Refused
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import IMAGE, Rig, a_task, an_entry
+from tests.support.clusters.node_agent import IMAGE, Rig, a_task, an_entry
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 ENTRY = an_entry(
     restart=RestartPolicy(RestartCondition.NONE),

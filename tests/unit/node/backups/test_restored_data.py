@@ -33,9 +33,9 @@ from dray.node.features.volumes.backups.health_check import (
     remove_leftover_containers,
 )
 from dray.node.runtime.interface import LogStream
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
-from tests.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry, task_id
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 DATA = Mount(MountKind.VOLUME, "data", "/data")
 SECRET = ContentRef(ContentKind.SECRET, "key", "shop_key", hashlib.sha256(b"hunter2").digest(), 7)

@@ -30,7 +30,7 @@ from dray.node.features.volumes.backups.core.trial_container import (
 )
 from dray.node.runtime.docker.core.answers import healthcheck_from_image
 from dray.node.runtime.docker.core.create_request import build_create_body
-from tests.node_agent import CLUSTER, a_task, an_entry, task_id
+from tests.support.clusters.node_agent import CLUSTER, a_task, an_entry, task_id
 
 CHECK = Healthcheck(HealthcheckKind.EXEC, ("check",))
 DISABLED = Healthcheck(HealthcheckKind.DISABLED)

@@ -9,7 +9,7 @@ import pytest
 from dray.model import Fact, FactKey, FactVersion, Health, MemberState
 from dray.node.gossip.core.facts.packing import ZONE_FACT_NAME, preference_fact_name
 from dray.node.network.core.table.load_balancing import build_service_entries
-from tests.dns_world import HOME, WEB, World, an_asker, an_endpoint, node_id
+from tests.support.clusters.dns import HOME, WEB, World, an_asker, an_endpoint, node_id
 from tests.unit.node.network.builders import LAYOUT
 
 NEAR, FAR = "10.192.0.1", "10.192.0.2"

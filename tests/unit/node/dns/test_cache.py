@@ -5,7 +5,7 @@ from __future__ import annotations
 from dray.node.dns.core.cache import VARIANTS_BYTES_MAX, ResponseCache
 from dray.node.dns.core.resolver import EncodedResponse
 from dray.node.dns.core.zone import HOST_CLIENT
-from tests.dns_world import an_asker
+from tests.support.clusters.dns import an_asker
 
 SHOP = an_asker("shop")
 BLOG = an_asker("blog")

@@ -29,9 +29,9 @@ from dray.node.agent.core.published_endpoints import (
 from dray.node.agent.core.task import TaskState
 from dray.node.dns.core.hostnames import TENANT_ALIAS
 from dray.node.gossip.core.facts.packing import encode_service_facts
-from tests.dns_world import WEB, World, an_asker, an_endpoint, query_bytes, texts
-from tests.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
-from tests.unit.node.dns.test_nameserver import a_server
+from tests.support.clusters.dns import WEB, World, an_asker, an_endpoint, query_bytes, texts
+from tests.support.clusters.node_agent import CLUSTER, NODE, a_task, an_entry, task_id
+from tests.unit.node.dns.builders import a_server
 
 SHOP, GUEST = an_asker("shop", "edge"), an_asker("blog", "edge")
 FIRST, SECOND, VIP = "10.192.0.1", "10.192.0.2", "10.224.0.1"

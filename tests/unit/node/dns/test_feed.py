@@ -7,7 +7,7 @@ import asyncio
 from dray.model import EndpointView, MemberState
 from dray.node.dns.core.feed import DeltaEncoder
 from dray.node.dns.frames import Kind, encode_frame, read_frame
-from tests.dns_world import HOME, WEB, World, an_endpoint, node_id
+from tests.support.clusters.dns import HOME, WEB, World, an_endpoint, node_id
 
 
 class Rig:

@@ -21,7 +21,7 @@ from dray.node.dns.core.wire import (
     parse_query,
 )
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
-from tests.dns_world import World, an_asker, query_bytes, texts
+from tests.support.clusters.dns import World, an_asker, query_bytes, texts
 
 SHOP = an_asker("shop")
 

@@ -23,7 +23,7 @@ from dray.node.dns.core.upstream import (
     validate_response,
 )
 from dray.node.dns.core.wire import Query, parse_query
-from tests.dns_world import query_bytes, texts
+from tests.support.clusters.dns import query_bytes, texts
 
 IDENT = 99
 ASKED = "www.example.com."

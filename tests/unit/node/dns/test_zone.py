@@ -17,7 +17,7 @@ from dray.model import (
 from dray.node.dns.core.names import split_swarm_service_name
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient
 from dray.node.gossip.core.facts.packing import encode_service_facts
-from tests.dns_world import WEB, World, an_asker, an_endpoint, labels_of, texts
+from tests.support.clusters.dns import WEB, World, an_asker, an_endpoint, labels_of, texts
 
 DB = ServiceKey("shop", "my_db")
 SHOP = an_asker("shop")

@@ -19,8 +19,8 @@ from dray.node.features.ingress.core.requests import (
     RequestCounter,
 )
 from dray.node.features.ingress.feature import AccessLogTailer
-from tests.builders import task_id
-from tests.dns_world import World
+from tests.support.builders import task_id
+from tests.support.clusters.dns import World
 
 WEB: Final = ServiceKey("shop", "web")
 URL: Final = "https://a.test/api"

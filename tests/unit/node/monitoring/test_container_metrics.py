@@ -16,7 +16,7 @@ from dray.node.agent.core.task import TaskState
 from dray.node.features.monitoring.core.containers import METRICS, list_container_samples
 from dray.node.resources.core.capacity import ContainerCounters
 from dray.node.resources.proc_files import CgroupFiles, read_container_counters
-from tests.builders import a_service, a_slot, task_id
+from tests.support.builders import a_service, a_slot, task_id
 
 NO_PID = 2**22 + 1
 V1 = {

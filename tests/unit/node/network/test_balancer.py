@@ -14,8 +14,6 @@ from dray.node.gossip.core.facts.packing import encode_service_facts, service_fa
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig
 from dray.node.network.balancer import LoadBalancerTable
-from dray.node.network.core.attachments import AttachedTask
-from dray.node.network.core.table.isolation import TaskFirewallInfo, derive_mac_address
 from dray.node.network.core.table.load_balancing import (
     NodePort,
     ServiceEntries,
@@ -24,26 +22,15 @@ from dray.node.network.core.table.load_balancing import (
 from dray.node.network.core.table.state import network_set_name
 from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.port_claims import PortClaims
-from tests.builders import a_port
 from tests.lab.ports import free_port
+from tests.support.builders import a_port
+from tests.unit.node.network.balancer_rig import WrittenFirewall, heard, started, task
 from tests.unit.node.network.builders import LAYOUT, facts, node_id, task_id, view
-from tests.unit.node.network.test_previous_table import WrittenFirewall, heard, started
 
-WEB = ServiceKey("shop", "web")
 OTHERS = ("10.192.4.3", "10.192.6.4", "10.192.8.5")
 PORT = NodePort("tcp", "127.0.0.1", 8081, 80)
 
 Change = Callable[[LoadBalancerTable], None]
-
-
-def task(last: int, *networks: str, ports: tuple[NodePort, ...] = ()) -> AttachedTask:
-    """Return a container of this node."""
-    address = f"10.192.2.{last}"
-    return AttachedTask(
-        WEB,
-        TaskFirewallInfo(address, derive_mac_address(address), networks, allows_egress=True),
-        ports,
-    )
 
 
 def changes() -> list[Change]:

@@ -20,9 +20,8 @@ from dray.node.network.balancer import CONNTRACK_DELAY_MAX_S
 from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux.bridge_ports import HairpinModeTracker
 from dray.node.network.linux.port_claims import PortClaims
+from tests.unit.node.network.balancer_rig import WrittenFirewall, heard, task
 from tests.unit.node.network.builders import LAYOUT, node_id, task_id
-from tests.unit.node.network.test_balancer import task
-from tests.unit.node.network.test_previous_table import WrittenFirewall, heard
 
 A, B, C, D = (f"10.192.4.{number}" for number in (3, 4, 5, 6))
 STEP_S = 0.3  # longer than the pause between two writes

@@ -22,7 +22,7 @@ from dray.node.network.core.wireguard import (
     plan_wireguard,
     plan_wireguard_removal,
 )
-from tests.builders import node_id
+from tests.support.builders import node_id
 
 PORT, RANGE = 7410, "10.192.0.0/11"
 RELAY, SECOND_RELAY, HOME, OFFICE = NODES = [

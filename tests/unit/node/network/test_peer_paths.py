@@ -8,7 +8,7 @@ from dray.node.interfaces import NetworkPeer
 from dray.node.network import peer_paths
 from dray.node.network.peer_paths import PeerPathMonitor
 from tests.unit.node.network.builders import node_id
-from tests.unit.node.network.test_plan import CONFIG, RIGHT
+from tests.unit.node.network.sample_network import CONFIG, RIGHT
 
 PEER = NetworkPeer(node_id(2), "192.0.2.2", "10.192.4.0/23")
 

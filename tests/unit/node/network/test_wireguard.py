@@ -27,7 +27,7 @@ from dray.node.network.faults import NetworkFaults
 from dray.node.network.linux import wireguard
 from dray.node.network.wireguard_keys import WireGuardKeys
 from dray.node.network.worker import SerialThreadWorker
-from tests.builders import node_id
+from tests.support.builders import node_id
 
 PEER = NetworkPeer(node_id(2), "192.0.2.2", "10.192.2.0/23", public_keys=((1, "PEER"),))
 STABLE = NetworkEncryption(step=3, key_number=1, next_key_number=1)

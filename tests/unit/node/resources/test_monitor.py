@@ -17,9 +17,9 @@ from dray.node.resources.monitor import HostMonitor
 from dray.node.resources.proc_files import CgroupFiles, TaskReading
 from dray.node.system.faults import FaultRegistry
 from dray.views import UsageQuery, UsageSeries
-from tests.builders import a_slot, task_id
-from tests.fakes.engine import FakeEngine
-from tests.fakes.runtime import FakeRuntime
+from tests.support.builders import a_slot, task_id
+from tests.support.fakes.engine import FakeEngine
+from tests.support.fakes.runtime import FakeRuntime
 
 
 @pytest.fixture

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
@@ -51,8 +51,7 @@ from tests.unit.node.runtime.create_request_rows import (
     VOLUME,
     Row,
 )
-
-AROUND: Final = "request_"
+from tests.unit.node.runtime.create_requests import made
 
 # Fields that are values of their own; everything else is walked field by field.
 PARTS: Mapping[str, type] = {
@@ -92,16 +91,6 @@ HANDLED_ELSEWHERE = {
         for field in ("uid", "gid", "mode")
     },
 }
-
-
-def made(row: Row) -> CreateBody | Refused:
-    """Return what becomes of a request with a row's values."""
-    change = dict(row.change)
-    own = {key: value for key, value in change.items() if not key.startswith(AROUND)}
-    around = {key.removeprefix(AROUND): change[key] for key in change.keys() - own.keys()}
-    asked = ContainerSpec(**{"image": IMAGE, **own})
-    request = ContainerRequest("name", IDENTITY, asked, **around)
-    return build_create_body(request, api=row.api, image_entrypoint=("/image/entry",))
 
 
 @pytest.mark.parametrize(

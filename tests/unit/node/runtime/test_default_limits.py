@@ -9,8 +9,8 @@ from dray.node.agent.core.container_request import build_container_request
 from dray.node.runtime.docker.core.create_request import build_create_body
 from dray.node.runtime.interface import ContainerNetwork
 from dray.node.runtime.processes import read_default_pids_limit
-from tests.node_agent import an_entry
-from tests.unit.node.agent.test_task_images import a_work
+from tests.support.clusters.node_agent import an_entry
+from tests.unit.node.agent.rig import a_work
 
 
 @pytest.mark.parametrize(

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import cast
 
 import pytest
 
@@ -15,19 +13,9 @@ from dray.node.runtime.docker.client import EngineClient
 from dray.node.runtime.docker.http import CHUNK_BYTES_MAX, EngineSocket, EngineStream
 from dray.node.runtime.docker.streams import filter_by_time, read_multiplexed_log, read_tty_log
 from dray.node.runtime.interface import LogQuery, LogStream
+from tests.unit.node.runtime.log_streams import NS, frame, stream
 
 STAMPS = tuple(f"2024-01-01T00:00:00.00000000{n}Z ".encode() for n in range(1, 6))
-NS = 1_704_067_200_000_000_000
-
-
-def stream(*pieces: bytes, headers: Mapping[str, str] | None = None) -> EngineStream:
-    """Return a stream whose body has arrived in these pieces, and then ended."""
-    reader = asyncio.StreamReader(limit=CHUNK_BYTES_MAX)
-    for piece in pieces:
-        reader.feed_data(piece)
-    reader.feed_eof()
-    writer = cast("asyncio.StreamWriter", None)  # nothing is sent
-    return EngineStream(reader, writer, 200, headers or {})
 
 
 async def body(found: EngineStream) -> bytes:
@@ -83,11 +71,6 @@ async def test_reading_can_be_mixed() -> None:
     assert await found.read(2) == b"re"
     assert await found.read_exactly(10) == b"st"
     assert await found.read() == b""
-
-
-def frame(number: int, payload: bytes) -> bytes:
-    """Return one frame of Docker's multiplexed output."""
-    return bytes([number, 0, 0, 0]) + len(payload).to_bytes(4, "big") + payload
 
 
 async def test_frames_become_lines_of_two_streams() -> None:

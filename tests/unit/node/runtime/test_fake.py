@@ -25,8 +25,8 @@ from dray.node.runtime.interface import (
     RuntimeEventKind,
     StartResult,
 )
-from tests.fakes.engine import Call, FakeEngine, FakeProgram
-from tests.fakes.runtime import FakeRuntime
+from tests.support.fakes.engine import Call, FakeEngine, FakeProgram
+from tests.support.fakes.runtime import FakeRuntime
 
 CLUSTER = ClusterId("cluster")
 

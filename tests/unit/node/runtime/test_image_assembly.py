@@ -12,7 +12,7 @@ from dray.errors import InvalidRequest
 from dray.node.runtime import image_assembly
 from dray.node.runtime.image_assembly import ImageAssembler, zstd
 from dray.node.runtime.interface import LocalLayers
-from tests.image_archives import (
+from tests.support.image_archives import (
     build_image_files,
     compute_digests,
     pack,

@@ -3,75 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 
 from dray.errors import PeerMisbehaved
 from dray.node.runtime.docker import log_files
-from dray.node.runtime.docker.http import EngineStream
-from dray.node.runtime.docker.streams import open_logs
-from dray.node.runtime.interface import LogChunk, LogQuery
-from tests.unit.node.runtime.test_docker_http import NS, frame, stream
+from tests.unit.node.runtime.log_streams import NS, Engine, format_time, frame, frames
 
 ERROR_FRAME = frame(3, b"Error grabbing logs: invalid character")
-
-
-def format_time(number: int) -> str:
-    """Return the time of a numbered line."""
-    return f"2024-01-01T00:00:00.{number:09d}Z"
 
 
 def records(*numbers: int, text: str = "{}\n") -> bytes:
     """Return numbered lines as a file has them."""
     fields = ({"log": text.format(n), "stream": "stdout", "time": format_time(n)} for n in numbers)
     return "".join(json.dumps(item, separators=(",", ":")) + "\n" for item in fields).encode()
-
-
-def frames(*numbers: int, text: str = "{}\n") -> bytes:
-    """Return numbered lines as the engine sends them."""
-    return b"".join(frame(1, f"{format_time(n)} {text.format(n)}".encode()) for n in numbers)
-
-
-class Engine:
-    """A client whose only container has a log in a directory."""
-
-    def __init__(self, directory: Path) -> None:
-        self.path = directory / "c-json.log"
-        self.response = b""
-        self.is_tty = False
-        self.status = 200
-
-    async def call(self, *_: object) -> dict[str, object]:
-        """Inspect the container."""
-        config = {"LogConfig": {"Type": "json-file"}}
-        return {"Config": {"Tty": self.is_tty}, "HostConfig": config, "LogPath": str(self.path)}
-
-    @contextlib.asynccontextmanager
-    async def stream(self, *_: object, **__: object) -> AsyncIterator[EngineStream]:
-        """Send the prepared response."""
-        response = stream(self.response)
-        response.status = self.status
-        yield response
-
-    async def write(self, *newest_first: bytes) -> None:
-        """Write the log's files."""
-        for number, data in enumerate(newest_first):
-            path = Path(f"{self.path}.{number}") if number else self.path
-            await asyncio.to_thread(path.write_bytes, data)
-
-    async def read(self, response: bytes, **fields: object) -> list[LogChunk]:
-        """Return the lines of a query to which the engine gives this response."""
-        self.response = response
-        async with open_logs(self, "c", LogQuery(**fields)) as lines:
-            return [line async for line in lines]
-
-    async def numbers(self, response: bytes, **fields: object) -> list[int]:
-        """Return the numbers of those lines."""
-        return [int(line.data) for line in await self.read(response, **fields)]
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ import pytest
 from dray.model import Logging
 from dray.node.runtime.docker.core.log_rotation import add_default_rotation
 from dray.node.runtime.docker.log_rotation import is_log_rotated
-from tests.unit.node.runtime.test_log_files import Engine, frames
+from tests.unit.node.runtime.log_streams import Engine, frames
 
 JSON = Logging("json-file")
 SIZE, FILES, TAG = ("max-size", "10m"), ("max-file", "5"), ("tag", "x")

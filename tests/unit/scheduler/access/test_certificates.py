@@ -16,7 +16,7 @@ from dray.names import SchedulerId
 from dray.scheduler.access.certificates import CertificateIssuer, encrypt_ca
 from dray.scheduler.store.core.records import AuthorityRecord
 from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
-from tests.builders import an_id
+from tests.support.builders import an_id
 
 BEGAN_S = 1_700_000_000.0
 

@@ -19,7 +19,7 @@ from dray.scheduler.access.core.deploy_keys import (
 from dray.scheduler.access.core.permissions import Caller
 from dray.scheduler.store.core.records import DeployKeyRecord
 from dray.views import DeployKey, Role, User
-from tests.builders import a_snapshot
+from tests.support.builders import a_snapshot
 
 USER = User("ci", Role.DEPLOYER, ("shop",), created_unix_s=5.0)
 

@@ -35,8 +35,8 @@ from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from dray.scheduler.store.interface import Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.tls import Tls, TlsFiles
-from tests.builders import CLUSTER_ID, an_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import CLUSTER_ID, an_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 ME = SchedulerId(an_id(1))
 NOW_S = SystemClock().unix_s()

@@ -16,7 +16,7 @@ from dray.scheduler.api.service import add_cluster_service
 from dray.scheduler.features.ingress.feature import INGRESS
 from dray.scheduler.server import FEATURES
 from dray.views import Role, User
-from tests.rpcs import RIGHT_BY_RPC, RPC_BY_NAME
+from tests.support.rpcs import RIGHT_BY_RPC, RPC_BY_NAME
 
 RPCS = frozenset(cluster_pb2.DESCRIPTOR.services_by_name["ClusterService"].methods_by_name)
 JOINING = {"Join", "ExchangeDeployKey", "StartWebLogin", "CreateWebSession"}

@@ -11,38 +11,26 @@ from dray.access.allowances import check_allowances, is_allowed
 from dray.convert.errors import error_to_proto
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.model import Confinement, Mount, MountKind, ProjectSpec, Security, ServiceKey, VolumeSpec
-from dray.names import RequestId
 from dray.scheduler.access.core.permissions import has_lost_rights, may_change
 from dray.scheduler.access.core.policy.enforcement import TenantPolicy, refuse_unmet_needs
 from dray.scheduler.access.core.policy.fields import Need, find_needs
 from dray.scheduler.commands.core import projects
-from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.core.runs import run_service
 from dray.scheduler.store.core.records import ProjectRecord
-from dray.views import Role, RunOptions, User
-from tests.builders import a_container, a_service, a_snapshot, an_id
+from dray.views import RunOptions
+from tests.support.builders import a_service
+from tests.unit.scheduler.access.builders import (
+    ANN,
+    BY_ANN,
+    BY_ROOT,
+    EMPTY,
+    PRIVILEGED,
+    apply,
+    build_bind,
+    build_service,
+)
 
-ANN = User("ann", Role.TENANT, ("shop*",))
-EMPTY = replace(a_snapshot(), users={"ann": ANN, "root": User("root", Role.ADMIN)})
-BY_ANN, BY_ROOT = (WriteContext(RequestId(an_id(1)), 5.0, user=name) for name in EMPTY.users)
-PRIVILEGED = Security(privileged=True)
 NEVER = "never"
-
-
-def build_service(name="web", **fields):
-    """Return a service with these fields of its container."""
-    return a_service(name, container=replace(a_container(), **fields))
-
-
-def build_bind(source, **fields):
-    """Return a service with one bind mount."""
-    return build_service(mounts=(Mount(MountKind.BIND, source, "/a", **fields),))
-
-
-def apply(snapshot, call, *services, contents=(), **entries):
-    """Return the store after an apply that keeps the other services."""
-    request = projects.ApplyRequest(ProjectSpec("shop", services, **entries), contents)
-    return projects.apply_project(snapshot, request, call).snapshot_after
 
 
 def allow(snapshot, *items):

@@ -16,10 +16,10 @@ from dray.model import Logging, ProjectSpec
 from dray.scheduler.access.core.policy.enforcement import list_unmet_needs
 from dray.scheduler.access.core.policy.fields import RULES_BY_CLASS, Need, find_needs
 from dray.views import Role, User
-from tests.compose_views import a_config, project_of
-from tests.unit.dray.compose.treatment import test_effects as runtime
-from tests.unit.dray.compose.treatment import test_effects_daemons as daemons
-from tests.unit.dray.compose.treatment import test_effects_loader as loader
+from tests.support.compose_configs import a_config, project_of
+from tests.unit.dray.compose.key_support import daemon_samples as daemons
+from tests.unit.dray.compose.key_support import loader_samples as loader
+from tests.unit.dray.compose.key_support import runtime_samples as runtime
 
 SERVICE = "services.*."
 DEPLOY = {
@@ -140,9 +140,9 @@ def load_sample(path):
     if path in loader.EFFECTS:
         return loader._loaded(loader.EFFECTS[path][1]).project
     if path in daemons.TOP:
-        return daemons._projected({}, **daemons.TOP[path][1]).project
+        return daemons.projected({}, **daemons.TOP[path][1]).project
     if key in daemons.SERVICE and path not in MORE_SAMPLES:
-        return daemons._projected(daemons.SERVICE[key][1]).project
+        return daemons.projected(daemons.SERVICE[key][1]).project
     if key in runtime.TOLD:
         return project_of(a_config({key: runtime.TOLD[key]})).project
     if key in runtime.NESTED:

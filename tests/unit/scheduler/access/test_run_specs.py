@@ -10,8 +10,8 @@ from dray.errors import AlreadyExists, InvalidRequest, PermissionDenied, Resourc
 from dray.model import Mount, MountKind, PublishedPort
 from dray.scheduler.commands.core.runs import run_service
 from dray.views import Quota, RunOptions
-from tests.builders import a_key
-from tests.unit.scheduler.access.test_policy import (
+from tests.support.builders import a_key
+from tests.unit.scheduler.access.builders import (
     ANN,
     BY_ANN,
     BY_ROOT,

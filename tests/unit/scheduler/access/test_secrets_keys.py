@@ -22,7 +22,7 @@ from dray.scheduler.features.credentials.core.rotation import retire_old_keys, r
 from dray.scheduler.store.core.records import ContentRecord, SchedulerRecord
 from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer, key_number
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import CLUSTER_ID, an_id
+from tests.support.builders import CLUSTER_ID, an_id
 
 OLD, NEW, NEWEST = (letter * KEY_BYTES for letter in (b"a", b"b", b"c"))
 ONE, TWO = SchedulerId(an_id(1)), SchedulerId(an_id(2))

@@ -21,7 +21,7 @@ from dray.scheduler.features.credentials.core import rotation
 from dray.scheduler.store.core.keys import CA_KEY
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord, SigningKey
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import CLUSTER_ID, an_id
+from tests.support.builders import CLUSTER_ID, an_id
 
 OF_CLUSTER, OLD, NEW = (SigningKey(CertificateAuthority.new(0.0).pem) for _ in range(3))
 IDS = [SchedulerId(an_id(number)) for number in (1, 2, 3)]

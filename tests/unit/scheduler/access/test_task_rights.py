@@ -18,7 +18,7 @@ from dray.scheduler.access.core.task_rights import (
     resolve_task_caller,
 )
 from dray.views import EngineAccess, Role, User
-from tests.builders import a_container, a_record, a_service, a_snapshot, a_task, task_id
+from tests.support.builders import a_container, a_record, a_service, a_snapshot, a_task, task_id
 
 ADMIN, ADMIN_2 = User("root", Role.ADMIN), User("root2", Role.ADMIN)
 DEPLOYER = User("dev", Role.DEPLOYER, ("shop",))

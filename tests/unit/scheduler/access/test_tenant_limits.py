@@ -18,15 +18,8 @@ from dray.scheduler.access.core.policy.limits import combine_default_limits, res
 from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.runs import run_service
 from dray.views import Role, RunOptions
-from tests.builders import a_key, a_record, a_service
-from tests.unit.scheduler.access.test_policy import (
-    ANN,
-    BY_ANN,
-    BY_ROOT,
-    EMPTY,
-    apply,
-    build_service,
-)
+from tests.support.builders import a_key, a_record, a_service
+from tests.unit.scheduler.access.builders import ANN, BY_ANN, BY_ROOT, EMPTY, apply, build_service
 
 GIB = 2**30
 LIMITED = replace(

@@ -18,7 +18,7 @@ from dray.model import (
 from dray.scheduler.access.core.visibility import TenantScope, find_tenant_scope
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.views import Role, User
-from tests.builders import a_record, a_service, a_snapshot
+from tests.support.builders import a_record, a_service, a_snapshot
 
 TENANT = User("tina", Role.TENANT, ("shop",))
 

@@ -14,8 +14,9 @@ from dray.scheduler.commands.core import projects
 from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.sync.core.drift import find_drift, record_service
 from dray.views import ChangeKind
-from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.commands.test_ownership import Cluster, call_as
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.scheduler.commands.backup_project import Shop
+from tests.unit.scheduler.commands.cluster import call_as
 
 FILE = """
 services:
@@ -30,21 +31,6 @@ volumes:
 SHOP = load_project(FILE)
 BIND, DATA = SHOP.backups
 DB = replace(select_services(SHOP, ["db"]), backups=())
-
-
-class Shop(Cluster):
-    """A cluster with the project shop."""
-
-    def apply(self, spec, user="root", **options):
-        """Apply a project, and return the kinds of its services' changes."""
-        draft = self.draft(user, spec, **options)
-        self.snapshot = draft.snapshot_after
-        return {change.kind for change in draft.reply.services}
-
-    @property
-    def backups(self):
-        """The stored policies."""
-        return self.snapshot.projects["shop"].spec.backups
 
 
 @pytest.fixture

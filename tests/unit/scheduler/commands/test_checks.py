@@ -20,7 +20,7 @@ from dray.scheduler.commands.core.projects import has_failed_rollout_or_job, rev
 from dray.scheduler.commands.core.rules.checks import check_project, check_replica_capacity
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
 from dray.views import RolloutState
-from tests.builders import a_key, a_node, a_record, a_service, a_slot, a_snapshot, an_id
+from tests.support.builders import a_key, a_node, a_record, a_service, a_slot, a_snapshot, an_id
 
 
 def test_more_replicas_than_the_cluster_has_addresses_are_refused() -> None:

@@ -17,8 +17,8 @@ from dray.scheduler.commands.core.draft import Draft
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Put, Txn
 from dray.views import ScaleServicesResponse
-from tests.builders import CountingIds, a_snapshot
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import CountingIds, a_snapshot
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 INTENT = WriteIntent(RequestId("a" * 26), "ScaleServices", b"")
 

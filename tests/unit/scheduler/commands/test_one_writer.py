@@ -12,32 +12,13 @@ from dray.model import ServiceKey
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.core.rules.writers import check_database_servers, check_orphan_takeover
 from dray.scheduler.features.volumes.core.problems import list_server_symptoms
-from dray.scheduler.store.core.records import ProjectRecord, VolumePin
-from dray.scheduler.store.core.snapshot import VolumeKey
-from tests.builders import a_record, a_snapshot, node_id
-from tests.unit.dray.compose.test_export import load_project
+from dray.scheduler.store.core.records import ProjectRecord
+from tests.support.builders import a_record, a_snapshot
+from tests.unit.scheduler.commands.cluster import load, store
 
 MOUNT = 'volumes: ["data:/var/lib/postgresql/data"]'
 DB = f"image: postgres, {MOUNT}"
 APP = 'image: app, volumes: ["data:/data"]'
-
-
-def load(volumes="data: {}", **services):
-    """Return a project with these services."""
-    lines = "".join(f"  {name}: {{{text}}}\n" for name, text in services.items())
-    return load_project(f"services:\n{lines}volumes: {{{volumes}}}")
-
-
-def store(volumes="data: {}", **services):
-    """Return a store with a project that no rule has checked; shop_data has data."""
-    spec = load(volumes, **services)
-    return replace(
-        a_snapshot(map(a_record, spec.services)),
-        projects={"shop": ProjectRecord(replace(spec, services=()))},
-        volume_pins={
-            VolumeKey("shop", "shop_data"): VolumePin("shop", "shop_data", node_id(1), 0, True)
-        },
-    )
 
 
 def scaled(replicas):

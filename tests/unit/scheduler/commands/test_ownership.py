@@ -9,102 +9,33 @@ import pytest
 from dray.cluster.ingress import Acme, proxy_project
 from dray.errors import AlreadyExists, InvalidRequest, PermissionDenied, ResourceExhausted
 from dray.model import (
-    ConfigSpec,
-    IngressRoute,
     IngressScheme,
-    NetworkAttachment,
     NetworkSpec,
-    ProjectSpec,
     PublishedPort,
     PublishMode,
     SecretSpec,
-    ServiceExtensions,
     VolumeSpec,
 )
-from dray.names import RequestId
 from dray.scheduler.commands.core import projects
-from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.core.releases import revert_project
 from dray.scheduler.features.volumes.core.moves import move_volume
 from dray.scheduler.state.core.ingress.routes import required_certificates, select_served_keys
 from dray.scheduler.store.core.records import IngressKey, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.views import Role, User
-from tests.builders import a_node, a_service, a_snapshot, an_id, node_id
-
-SECTIONS = {
-    NetworkSpec: "networks", VolumeSpec: "volumes", ConfigSpec: "configs", SecretSpec: "secrets"
-}  # fmt: skip
-USERS = (
-    User("root", Role.ADMIN),
-    User("deployer", Role.DEPLOYER, ("shop",)),
-    User("tenant", Role.TENANT, ("shop", "blog")),
-    User("banker", Role.TENANT, ("bank", "shop_eu")),
-    User("both", Role.TENANT, ("bank", "shop")),
+from tests.support.builders import node_id
+from tests.unit.scheduler.commands.cluster import (
+    HOST,
+    SECTIONS,
+    Cluster,
+    build_project,
+    call_as,
+    route,
 )
-HOST = "secure.example.test"
+
 SHOP = ("sho*",)
 HTTP = IngressScheme.HTTP
 every_kind = pytest.mark.parametrize("kind", SECTIONS)
 both_roles = pytest.mark.parametrize("user", ["deployer", "tenant"])
-
-
-def call_as(user):
-    """Return the context of a user's write."""
-    return WriteContext(RequestId(an_id(1)), 5.0, user=user)
-
-
-def route(path="", host=HOST, **options):
-    """Return a route."""
-    return IngressRoute(host, 80, path, **options)
-
-
-def build_project(name, *parts, image="web:1"):
-    """Return a project with these resources, and a service with the networks, routes and ports."""
-
-    def select(kind):
-        return tuple(part for part in parts if isinstance(part, kind))
-
-    web = a_service(image=image, dray=ServiceExtensions(ingress=select(IngressRoute)))
-    networks = tuple(NetworkAttachment(network.key) for network in select(NetworkSpec))
-    web = replace(web, ports=select(PublishedPort), task=replace(web.task, networks=networks))
-    return ProjectSpec(name, (web,), **{key: select(kind) for kind, key in SECTIONS.items()})
-
-
-class Cluster:
-    """A stored state that drafts are applied to."""
-
-    def __init__(self):
-        users = {user.name: user for user in USERS}
-        self.snapshot = replace(a_snapshot(), users=users, nodes={node_id(1): a_node(1)})
-
-    def draft(self, user, spec, **options):
-        """Return the draft of an apply."""
-        request = projects.ApplyRequest(spec, **options)
-        return projects.apply_project(self.snapshot, request, call_as(user))
-
-    def up(self, user, name, *parts, **options):
-        """Deploy a project."""
-        self.snapshot = self.draft(user, build_project(name, *parts, **options)).snapshot_after
-
-    def refuse(self, user, name, *parts, error=PermissionDenied):
-        """Return the text with which a project is refused."""
-        with pytest.raises(error) as caught:
-            self.up(user, name, *parts)
-        return f"{caught.value.message} {caught.value.hint}"
-
-    def down(self, name):
-        """Remove a project."""
-        old = self.snapshot
-        self.snapshot = replace(
-            old,
-            projects={key: record for key, record in old.projects.items() if key != name},
-            services={key: record for key, record in old.services.items() if key.project != name},
-        )
-
-    def list_owners(self, name):
-        """Return the projects that a project borrows from."""
-        return [borrowed.owner for borrowed in self.snapshot.projects[name].borrowed]
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.core.projects import ApplyRequest, apply_project
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import a_container, a_record, a_service, a_snapshot, an_id
+from tests.support.builders import a_container, a_record, a_service, a_snapshot, an_id
 
 CALL = WriteContext(RequestId(an_id(3)), 1_000.0)
 DATA, OLD = VolumeSpec("data", "shop_data"), VolumeSpec("old", "shop_old")

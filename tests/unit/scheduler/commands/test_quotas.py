@@ -32,7 +32,7 @@ from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField
 from dray.views import Quota, Role, User
-from tests.builders import (
+from tests.support.builders import (
     GIB,
     a_container,
     a_node,

@@ -12,10 +12,10 @@ from dray.errors import InvalidRequest, PermissionDenied
 from dray.model import ServiceKey
 from dray.scheduler.commands.core.releases import revert_project
 from dray.views import ChangeKind
-from tests.unit.dray.compose.project.test_replication import COPIES, EVERY, LOSS, build_file
-from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.commands.test_backup_policies import Shop
-from tests.unit.scheduler.commands.test_ownership import call_as
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.dray.compose.project.replication_files import COPIES, EVERY, LOSS, build_file
+from tests.unit.scheduler.commands.backup_project import Shop
+from tests.unit.scheduler.commands.cluster import call_as
 
 WRITER = "volumes: ['data:/a']"
 

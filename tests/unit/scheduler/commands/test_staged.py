@@ -27,8 +27,8 @@ from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Committed, Conflict, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import ApplyProjectResponse
-from tests.builders import CLUSTER_ID, CountingIds, a_service, an_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import CLUSTER_ID, CountingIds, a_service, an_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 DEADLINE_S = 20.0
 SERVICES = 64  # with their older revisions more than one transaction has keys for

@@ -16,7 +16,7 @@ from dray.scheduler.planning.reconcile.data.users import list_services
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import REPLICA_VOLUME_SUFFIX
-from tests.builders import (
+from tests.support.builders import (
     a_container,
     a_key,
     a_node,

@@ -10,7 +10,7 @@ from dray.model import Mount, MountKind, NodeCondition, ServiceMode, ServiceMode
 from dray.names import RequestId
 from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.features.cluster.core.nodes import remove_node
-from tests.builders import a_container, a_record, a_service, a_snapshot, a_task, an_id
+from tests.support.builders import a_container, a_record, a_service, a_snapshot, a_task, an_id
 
 
 @pytest.mark.parametrize(

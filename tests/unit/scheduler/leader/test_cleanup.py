@@ -10,7 +10,7 @@ from dray.scheduler.leader.store_maintenance import UNUSED_KEY_RETENTION_S, Garb
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.records import PendingRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import a_key, a_record, a_snapshot, an_id
+from tests.support.builders import a_key, a_record, a_snapshot, an_id
 
 ENVIRONMENT = keys.environment_key("shop", "a" * 64)
 STAGED = keys.staged_change_key(RequestId(an_id(1)), 0)

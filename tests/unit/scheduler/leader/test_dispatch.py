@@ -11,7 +11,7 @@ from dray.names import NodeId
 from dray.scheduler.leader.dispatch import Dispatcher
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import a_node, a_record, a_snapshot, a_task, node_id
+from tests.support.builders import a_node, a_record, a_snapshot, a_task, node_id
 
 
 class Streams:

@@ -10,8 +10,8 @@ from dray.model import ServiceExtensions, SetOptions
 from dray.scheduler.leader.member_roles import query_role
 from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.views import ExecOutput
-from tests.builders import a_key, a_record, a_service, node_id, task_id
 from tests.contract.client.rig import FakeRelay
+from tests.support.builders import a_key, a_record, a_service, node_id, task_id
 
 
 @pytest.mark.parametrize(

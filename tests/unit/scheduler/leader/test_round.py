@@ -59,7 +59,7 @@ from dray.scheduler.store.interface import (
 )
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus
-from tests.builders import (
+from tests.support.builders import (
     CLUSTER_ID,
     PROJECT,
     a_key,
@@ -73,8 +73,8 @@ from tests.builders import (
     node_id,
     reserving,
 )
-from tests.fakes.images import PresentImages
-from tests.fakes.store import CommitFault, MemoryData, MemoryStore
+from tests.support.fakes.images import PresentImages
+from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 
 DEADLINE_S = 20.0
 NODES = 3

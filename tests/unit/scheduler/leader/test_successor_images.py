@@ -16,8 +16,8 @@ from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.transfers import Transfers
 from dray.views import ImageInfo
-from tests.builders import a_key, a_node, a_record, a_service, a_snapshot, node_id
 from tests.contract.client.rig import FakeRelay, ready
+from tests.support.builders import a_key, a_node, a_record, a_service, a_snapshot, node_id
 
 BUILT = "shop-web:dray-0123456789ab"
 PINNED = "web:3"

@@ -5,8 +5,8 @@ import pytest
 from dray.errors import AlreadyExists, Unimplemented
 from dray.model import PublishedPort, PublishMode
 from dray.scheduler.leader.successor_images import find_port_conflict
-from tests.builders import a_node, a_record, a_service, a_snapshot, a_task, node_id
 from tests.contract.client.rig import FakeRelays
+from tests.support.builders import a_node, a_record, a_service, a_snapshot, a_task, node_id
 
 BUSY, OLD = [AlreadyExists("port 81/tcp is used by another program")], [Unimplemented("old")]
 

@@ -25,7 +25,7 @@ from dray.scheduler.store.core.keys import node_key, node_name_key, subnet_key
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.subnets import subnet_count, subnet_number, subnet_of
 from dray.scheduler.store.interface import CompareField, Put
-from tests.builders import CLUSTER_ID, a_node, a_snapshot, an_id, an_info, node_id
+from tests.support.builders import CLUSTER_ID, a_node, a_snapshot, an_id, an_info, node_id
 
 CLUSTER = ClusterRecord(CLUSTER_ID, generation=2, min_version="0.2.0")
 EPOCH = Epoch(2, 10)

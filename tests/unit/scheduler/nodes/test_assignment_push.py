@@ -29,7 +29,7 @@ from dray.model import (
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from tests.builders import a_key, a_record, a_service, a_slot, a_snapshot, a_task, node_id
+from tests.support.builders import a_key, a_record, a_service, a_slot, a_snapshot, a_task, node_id
 
 CONFIG = ContentRef(ContentKind.CONFIG, "nginx", "shop_nginx", b"c" * 32, 3)
 UNUSED = ContentRef(ContentKind.CONFIG, "other", "shop_other", b"o" * 32, 3)

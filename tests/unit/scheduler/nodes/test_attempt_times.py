@@ -9,7 +9,7 @@ import pytest
 from dray.cluster.node_messages import AttemptReports
 from dray.model import AttemptReport, AttemptState
 from dray.scheduler.nodes.core.observations import Observations
-from tests.builders import node_id, task_id
+from tests.support.builders import node_id, task_id
 
 NOW_UNIX_S = 1_800_000_000.0
 RUNNING = AttemptReport(task_id(1), 1, AttemptState.RUNNING)

@@ -18,7 +18,7 @@ from dray.scheduler.nodes.core.conditions import (
     StreamStatus,
     node_condition,
 )
-from tests.builders import a_finding
+from tests.support.builders import a_finding
 
 NOW_S = 1000.0
 UP = StreamStatus(StreamKind.UP, 0.0)

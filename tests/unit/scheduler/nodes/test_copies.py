@@ -23,7 +23,7 @@ from dray.scheduler.nodes.images import copy_service_image
 from dray.scheduler.state.transfers import Transfers
 from dray.views import ImageIdentity, ImageLookup
 from tests.contract.client.rig import FakeRelay
-from tests.image_archives import stream
+from tests.support.image_archives import stream
 
 SAVE = OpenRelay(save_image=ImageLookup("web:1"))
 LOAD = OpenRelay(load_image=ImageIdentity("web:1", ""))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dray.cluster.node_messages import AttemptReports
 from dray.model import AttemptReport, AttemptState
 from dray.scheduler.nodes.core.observations import EARLIER_ATTEMPTS_MAX, Observations
-from tests.builders import node_id, task_id
+from tests.support.builders import node_id, task_id
 
 
 def report(attempt: int, state: AttemptState, exit_code: int | None = None) -> AttemptReport:

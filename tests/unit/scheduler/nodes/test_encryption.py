@@ -34,8 +34,8 @@ from dray.scheduler.nodes.core.encryption import (
 from dray.scheduler.store.core.keys import CLUSTER_KEY
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import a_node as a_record
-from tests.builders import a_snapshot, an_id
+from tests.support.builders import a_node as a_record
+from tests.support.builders import a_snapshot, an_id
 
 PLAIN = NetworkEncryption()
 ENCRYPTED = NetworkEncryption(step=3, key_number=1, next_key_number=1)

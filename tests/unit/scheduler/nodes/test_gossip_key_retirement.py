@@ -15,8 +15,8 @@ from dray.scheduler.store.core.codec import decode_as
 from dray.scheduler.store.core.keys import GOSSIP_KEYRING_KEY
 from dray.scheduler.store.core.records import KeyringRecord
 from dray.scheduler.store.interface import Put, Txn
-from tests.builders import a_node, a_snapshot, node_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import a_node, a_snapshot, node_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 OLD = GossipKey(0, b"o" * 32, primary=True)
 RING = (GossipKey(1, b"n" * 32, primary=True), replace(OLD, primary=False))

@@ -8,8 +8,8 @@ from dray.cluster.node_messages import Goodbye, GoodbyeKind, NodeVolume, VolumeR
 from dray.model import NodeCondition, ReachKind, SlotKey
 from dray.scheduler.nodes.core.conditions import list_probing_peers
 from dray.scheduler.nodes.core.sessions import RoundNeeded, StreamClosed
-from tests.builders import node_id
-from tests.unit.scheduler.nodes.test_sessions import Term, settled
+from tests.support.builders import node_id
+from tests.unit.scheduler.nodes.leader_term import Term, settled
 
 
 def observe(term: Term):

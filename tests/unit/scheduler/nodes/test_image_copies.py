@@ -12,7 +12,7 @@ from dray.errors import NotFound, Unavailable, Unimplemented
 from dray.scheduler.nodes import images
 from dray.scheduler.nodes.images import ImageStreamer
 from dray.views import ImageLookup
-from tests.builders import node_id
+from tests.support.builders import node_id
 
 
 async def copy(*scripts: list[bytes | Exception]) -> bytes:

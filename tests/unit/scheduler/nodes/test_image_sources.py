@@ -20,7 +20,7 @@ from dray.model import (
 from dray.scheduler.nodes.core.image_sources import image_sources
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.views import ImageLookup
-from tests.builders import a_record, a_service, a_slot, a_snapshot, a_task, node_id, task_id
+from tests.support.builders import a_record, a_service, a_slot, a_snapshot, a_task, node_id, task_id
 
 TAG, DIGEST = "example.com/app:1", "sha256:" + "1" * 64
 NODES = {node_id(1): Platform(), node_id(2): Platform(), node_id(3): Platform("linux", "arm64")}

@@ -9,7 +9,7 @@ from dray.cluster.node_messages import EncryptionReport, EvidenceReport, Hello
 from dray.model import MeshEntry, NodeCondition, NodePaths, ReachKind, WireGuardKey, WitnessEvidence
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_entry_changes, find_public_address
 from dray.scheduler.nodes.core.observations import Observations
-from tests.builders import a_node, a_snapshot, an_info, node_id
+from tests.support.builders import a_node, a_snapshot, an_info, node_id
 
 KEYS = (WireGuardKey(1, "A" * 43 + "="),)
 LABELS = {"public-address": "203.0.113.1, nonsense,2001:DB8::1"}

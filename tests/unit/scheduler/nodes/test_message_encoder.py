@@ -6,7 +6,7 @@ from dray.cluster.node_messages import AssignmentPush, Ping, SpecPush
 from dray.convert.node_messages import LEADER_TO_NODE_CONVERTER
 from dray.model import Assignment
 from dray.scheduler.nodes.message_encoder import MessageEncoder
-from tests.builders import CLUSTER_ID, EPOCH, a_record, a_service, a_task, node_id
+from tests.support.builders import CLUSTER_ID, EPOCH, a_record, a_service, a_task, node_id
 
 
 def test_messages_equal_those_of_the_converter() -> None:

@@ -13,8 +13,8 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import MIGRATION_TARGET_KEY
 from dray.scheduler.store.core.records import MoveRecord, SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
-from tests.builders import a_node, a_snapshot, an_id, node_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import a_node, a_snapshot, an_id, node_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 HERE = HostPort("192.0.2.1", 7400)
 

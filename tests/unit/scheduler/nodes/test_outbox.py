@@ -13,7 +13,7 @@ from dray.cluster.node_messages import (
 )
 from dray.model import Assignment, StoreRevision
 from dray.scheduler.nodes.core.outbox import PUSH_SPECS_MAX, UNSENT_MESSAGES_MAX, Outbox
-from tests.builders import (
+from tests.support.builders import (
     CLUSTER_ID,
     EPOCH,
     a_node,

@@ -15,7 +15,7 @@ from dray.scheduler.nodes.relays import (
     NodeRelay,
     NodeRelayBroker,
 )
-from tests.builders import node_id
+from tests.support.builders import node_id
 
 
 async def test_a_tenant_gets_half_of_a_node_s_relays(monkeypatch):

@@ -8,7 +8,7 @@ import pytest
 
 from dray.errors import Unavailable
 from dray.scheduler.nodes.relays import NodeRelay
-from tests.builders import node_id
+from tests.support.builders import node_id
 
 
 async def test_a_relay_that_is_closed_before_the_node_opens_it() -> None:

@@ -17,8 +17,8 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import LEADER_KEY, node_key
 from dray.scheduler.store.core.records import AuthorityRecord, SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
-from tests.builders import EPOCH, a_node, a_snapshot, an_id, an_info, node_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import EPOCH, a_node, a_snapshot, an_id, an_info, node_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 
 def seen(*numbers):

@@ -7,7 +7,7 @@ import pytest
 from dray.cluster.node_messages import GrantClaim, GrantRequest
 from dray.scheduler.nodes.core.singleton_leases import SingletonLeaseTable
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
-from tests.builders import a_slot, node_id, task_id
+from tests.support.builders import a_slot, node_id, task_id
 
 WAIT_S = SINGLETON_FAILOVER_WAIT_S
 

@@ -21,7 +21,7 @@ from dray.daemon.log import get_logger
 from dray.errors import Unavailable
 from dray.model import AttemptReport, AttemptState, ClusterRecord, Epoch, FaultKind, NodeRecord
 from dray.scheduler.nodes.streams import CLONE_CHECK_TIMEOUT_S, NodeStreams
-from tests.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
+from tests.support.builders import CLUSTER_ID, an_id, an_info, node_id, task_id
 
 NODE, ADDRESS, ELSEWHERE = node_id(1), "192.0.2.2", "192.0.2.3"
 

@@ -10,7 +10,7 @@ from dray.model import NodeCapacity, ResourceReservations
 from dray.scheduler.planning.node_classes import parse_node_classes
 from dray.scheduler.planning.placement import NodeClass, PlacementRules, build_placement_view, place
 from dray.scheduler.settings import SchedulerSettings
-from tests.builders import GIB, a_group, a_placement_node, a_service, reserving
+from tests.support.builders import GIB, a_group, a_placement_node, a_service, reserving
 
 REQUIRED = ("--etcd", "http://127.0.0.1:2379", "--listen", "127.0.0.1:1", "--advertise", "a:1")
 

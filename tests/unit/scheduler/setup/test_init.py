@@ -27,8 +27,16 @@ from dray.scheduler.store.core.keys import (
 )
 from dray.scheduler.store.core.records import KeyringRecord
 from dray.scheduler.store.interface import Put, Txn
-from tests.builders import CLUSTER_ID, CountingIds, a_record, a_service, a_slot, a_task, an_id
-from tests.fakes.store import CommitFault, MemoryData, MemoryStore
+from tests.support.builders import (
+    CLUSTER_ID,
+    CountingIds,
+    a_record,
+    a_service,
+    a_slot,
+    a_task,
+    an_id,
+)
+from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 
 
 def made(

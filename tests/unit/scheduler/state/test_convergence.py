@@ -25,7 +25,7 @@ from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, Ta
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.confirmations import CONFIRMATION_TIMEOUT_S
 from dray.scheduler.state.core.interfaces import LeaderState
-from tests.builders import (
+from tests.support.builders import (
     a_key,
     a_node,
     a_port,

@@ -15,7 +15,7 @@ from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import StoreMember, StoreStatus
 from dray.views import EtcdStatus
-from tests.builders import a_node, a_snapshot, an_id, an_info, node_id
+from tests.support.builders import a_node, a_snapshot, an_id, an_info, node_id
 
 FULL = NodeUsage(etcd_disk_full=True)
 IMAGES = Fault(FaultKind.DISK_FULL, 5.0, "9 MiB are free at /var/lib/docker")

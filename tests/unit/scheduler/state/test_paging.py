@@ -11,7 +11,7 @@ from dray.clock import ManualClock
 from dray.errors import DrayError
 from dray.names import SchedulerId
 from dray.scheduler.state.paging import LIST_TTL_S, Paginator
-from tests.builders import an_id
+from tests.support.builders import an_id
 
 
 async def test_a_list_is_kept_while_it_is_read() -> None:

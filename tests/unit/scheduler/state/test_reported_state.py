@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from dray.cli.ui.core.lists import is_healthy, summarize_service_state
-from dray.cli.ui.core.spans import Tone
+from dray.cli.dashboard.core.lists import is_healthy, summarize_service_state
+from dray.cli.dashboard.core.spans import Tone
 from dray.cli.views.details import ExplainView
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import format_slot_counts
@@ -49,7 +49,7 @@ from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.core.task_history import task_history
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.views import ExplainServiceResponse, ObjectChange, RestartExplanation, Service
-from tests.builders import (
+from tests.support.builders import (
     CountingIds,
     a_key,
     a_record,

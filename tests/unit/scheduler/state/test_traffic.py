@@ -11,7 +11,7 @@ from dray.model import DURATIONS_S, RequestCounts, RouteRequests, ServiceKey, Se
 from dray.names import TaskId
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.state.core.traffic import RATE_WINDOW_S, RequestStats, TrafficAggregator
-from tests.builders import a_task, node_id, task_id
+from tests.support.builders import a_task, node_id, task_id
 
 WEB: Final = ServiceKey("shop", "web")
 URL: Final = "https://a.test"

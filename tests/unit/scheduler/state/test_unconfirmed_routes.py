@@ -21,14 +21,7 @@ from dray.scheduler.state.core.confirmations import describe_unconfirmed_routes
 from dray.scheduler.state.core.ingress.routes import digest_routes, ingress_targets
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.records import IngressKey
-from tests.builders import (
-    a_key,
-    a_record,
-    a_service,
-    a_snapshot,
-    a_task,
-    node_id,
-)
+from tests.support.builders import a_key, a_record, a_service, a_snapshot, a_task, node_id
 
 OPEN = (IngressRoute("bank.test", 80),)
 CLOSED = (replace(OPEN[0], users=(("bob", "hash"),)),)

@@ -20,7 +20,7 @@ from dray.scheduler.store.core.keys import parse_key
 from dray.scheduler.store.core.records import EventBatch
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Item
-from tests.builders import a_node, a_record, a_service, a_snapshot, node_id
+from tests.support.builders import a_node, a_record, a_service, a_snapshot, node_id
 
 Ring = dict[int, tuple[Event, ...]]
 LIMIT = 100

@@ -13,7 +13,7 @@ import pytest
 from dray.errors import AmbiguousWrite, ResourceExhausted, Unavailable
 from dray.model import StoreRevision
 from dray.scheduler.store.interface import Committed, Compacted, LeaseId, Put, RevisionChanges, Txn
-from tests.fakes.store import WATCH_CHANGES_MAX, CommitFault, MemoryData, MemoryStore
+from tests.support.fakes.store import WATCH_CHANGES_MAX, CommitFault, MemoryData, MemoryStore
 
 START = StoreRevision(1)
 

@@ -26,8 +26,17 @@ from dray.scheduler.store.core.codec import DamagedValue, encode
 from dray.scheduler.store.core.records import LeaderRecord, ScalingVerdict
 from dray.scheduler.store.interface import Committed, Delete, Operation, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from tests.builders import CLUSTER_ID, a_key, a_node, a_record, a_service, a_task, an_id, node_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import (
+    CLUSTER_ID,
+    a_key,
+    a_node,
+    a_record,
+    a_service,
+    a_task,
+    an_id,
+    node_id,
+)
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 CLUSTER = Put(keys.CLUSTER_KEY, encode(ClusterRecord(CLUSTER_ID)))
 DEADLINE_S = 10.0

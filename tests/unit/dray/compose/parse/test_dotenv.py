@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dray.compose.parse.dotenv import EnvFileError, parse_env, parse_raw_env
-from tests.compose_cases.files import problems_of, service_of
+from tests.support.compose_cases.files import problems_of, service_of
 
 _ENVIRONMENT = {"HOME": "/root", "GIVEN": "given"}
 

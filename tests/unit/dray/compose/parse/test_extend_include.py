@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.compose_cases.files import (
+from tests.support.compose_cases.files import (
     canonical_of,
     config_of,
     places_of,

@@ -5,7 +5,13 @@ from __future__ import annotations
 import pytest
 
 from dray.compose.parse.interpolate import InterpolationError, parse_boolean, substitute_variables
-from tests.compose_cases.files import canonical_of, config_of, places_of, problems_of, service_of
+from tests.support.compose_cases.files import (
+    canonical_of,
+    config_of,
+    places_of,
+    problems_of,
+    service_of,
+)
 
 _VARIABLES = {"SET": "value", "EMPTY": "", "OTHER": "o", "NAME_1": "n"}
 

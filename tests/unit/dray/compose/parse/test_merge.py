@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.compose_cases.files import (
+from tests.support.compose_cases.files import (
     canonical_of,
     config_of,
     places_of,

@@ -8,7 +8,7 @@ import pytest
 
 from dray.compose.canonical.shape import format_go_duration, json_view, yaml_view
 from dray.compose.canonical.short_syntax import parse_ports, parse_volume, split_command
-from tests.compose_cases.files import config_of, service_of
+from tests.support.compose_cases.files import config_of, service_of
 
 
 @pytest.mark.parametrize(

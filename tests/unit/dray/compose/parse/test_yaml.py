@@ -12,7 +12,7 @@ import pytest
 from dray.compose.parse.scalars import format_float, parse_plain_scalar
 from dray.compose.parse.tree import LoadAborted, ProblemCollector, mark_at, strip_marks
 from dray.compose.parse.yaml_text import SizeBudget, read_documents
-from tests.compose_cases.files import config_of, problems_of
+from tests.support.compose_cases.files import config_of, problems_of
 
 _SECONDS_MAX = 15.0  # of CPU; usually 4
 _MEMORY_BYTES_MAX = 50 * 1024 * 1024

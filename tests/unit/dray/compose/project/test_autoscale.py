@@ -2,25 +2,18 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import pytest
 
-from dray.compose import Loaded, LoadRequest, Rejected, load
+from dray.compose import Loaded, Rejected
 from dray.errors import InvalidRequest
 from dray.model import Autoscale, ProjectSpec, PrometheusTarget, ServiceExtensions
 from dray.scheduler.commands.core.rules.checks import check_project
-from tests.builders import a_service
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.builders import a_service
+from tests.unit.dray.compose.project.autoscale_files import loaded
 
 _QUERY = {"url": "http://10.0.0.5:9090", "query": "sum(up)", "target": 5}
-
-
-def loaded(**service: Any) -> Loaded | Rejected:
-    """Return what the loader makes of a file with one service."""
-    text = json.dumps({"name": "shop", "services": {"web": {"image": "web:1", **service}}})
-    return load(LoadRequest((f"{FOLDER}/compose.yaml",)), MemoryFiles({"compose.yaml": text}))
 
 
 @pytest.mark.parametrize(

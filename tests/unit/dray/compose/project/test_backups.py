@@ -12,9 +12,9 @@ from dray.compose.changes.diff import diff_projects
 from dray.compose.export import export_project, hide_sensitive_values
 from dray.compose.schema.json_schema import compose_schema
 from dray.model import BackupPolicy, EnvVar, Hook
-from tests.compose_cases.files import FOLDER, MemoryFiles
-from tests.json_schema import violations
-from tests.unit.dray.compose.test_export import load_project, load_text
+from tests.support.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.json_schema import violations
+from tests.unit.dray.compose.loading import load_project, load_text
 
 DAILY = "0 0 * * *"
 FULL = """

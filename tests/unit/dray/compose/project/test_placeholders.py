@@ -10,7 +10,7 @@ import pytest
 from dray.compose import Loaded, LoadRequest, Rejected, load
 from dray.errors import InvalidRequest
 from dray.scheduler.commands.core.rules.checks import check_project
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.compose_cases.files import FOLDER, MemoryFiles
 
 
 def loaded(text: str) -> Loaded | Rejected:

@@ -19,7 +19,7 @@ from dray.model import (
     ServiceKey,
 )
 from dray.scheduler.commands.core.rules.published_ports import assign_published_ports
-from tests.builders import a_key, a_record, a_service, a_snapshot
+from tests.support.builders import a_key, a_record, a_service, a_snapshot
 
 HOST = PublishMode.HOST
 ALL = PublishMode.INGRESS

@@ -14,7 +14,7 @@ from dray.model import (
     ServiceModeKind,
     ServiceSpec,
 )
-from tests.compose_views import a_config, project_of
+from tests.support.compose_configs import a_config, project_of
 
 DONE: Final = DependencyCondition.COMPLETED
 MIGRATE: Final = {"command": ["migrate"], "environment": {"B": "2"}}

@@ -55,7 +55,7 @@ from dray.model import (
     VolumeOptions,
     VolumeSpec,
 )
-from tests.compose_views import a_config, project_of, service_of
+from tests.support.compose_configs import a_config, project_of, service_of
 
 GIB = 1024**3
 

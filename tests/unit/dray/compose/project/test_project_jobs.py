@@ -8,7 +8,7 @@ import pytest
 
 from dray.compose import Loaded, LoadRequest, load
 from dray.model import RestartCondition, RestartPolicy, ServiceMode, ServiceModeKind, ServiceSpec
-from tests.compose_cases.files import places_of
+from tests.support.compose_cases.files import places_of
 
 JOB: Final = ServiceModeKind.REPLICATED_JOB
 COMPLETED: Final = "service_completed_successfully"

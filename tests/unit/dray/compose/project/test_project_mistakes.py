@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from tests.compose_views import a_config, project_of
+from tests.support.compose_configs import a_config, project_of
 
 Config = Mapping[str, object]
 

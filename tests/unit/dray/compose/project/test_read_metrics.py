@@ -7,7 +7,7 @@ import json
 import pytest
 
 from dray.compose import LoadRequest, Rejected, load
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.compose_cases.files import FOLDER, MemoryFiles
 
 
 @pytest.mark.parametrize(

@@ -14,22 +14,9 @@ from dray.compose.schema.json_schema import compose_schema
 from dray.convert import from_bytes, to_bytes
 from dray.deploy.notes import list_backup_notes, list_replication_notes
 from dray.model import VolumeLoss, VolumeSpec
-from tests.json_schema import violations
-from tests.unit.dray.compose.test_export import load_project, load_text
-
-COPIES, EVERY = "volumes.data.x-dray.copies", "volumes.data.x-dray.every"
-LOSS = "services.db.x-dray.volume_loss"
-
-
-def build_file(keys="copies: 2", loss="1m", volume="", db="", mount="", app="", logs=""):
-    """Return a file in which db mounts the volume data."""
-    return (
-        "services:\n"
-        f"  db: {{image: postgres, volumes: ['data:/var/lib/postgresql/data', {mount}],\n"
-        f"    x-dray: {{volume_loss: {loss}}}, {db}}}\n"
-        f"  app: {{image: app, {app}}}\n"
-        f"volumes:\n  data: {{x-dray: {{{keys}}}, {volume}}}\n  logs: {{{logs}}}\n"
-    )
+from tests.support.json_schema import violations
+from tests.unit.dray.compose.loading import load_project, load_text
+from tests.unit.dray.compose.project.replication_files import COPIES, EVERY, LOSS, build_file
 
 
 def test_the_keys_are_loaded_and_exported():

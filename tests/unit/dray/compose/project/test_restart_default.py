@@ -6,7 +6,7 @@ import pytest
 
 from dray.compose import Loaded, LoadRequest, load
 from dray.model import RestartCondition, RestartPolicy
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.compose_cases.files import FOLDER, MemoryFiles
 
 NEVER, ALWAYS = RestartPolicy(RestartCondition.NONE), RestartPolicy(RestartCondition.ANY)
 

@@ -6,7 +6,7 @@ import pytest
 
 from dray.compose import Loaded, LoadRequest, Rejected, load
 from dray.model import ONLY_BY_HAND, ServiceModeKind, ServiceSpec
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.compose_cases.files import FOLDER, MemoryFiles
 
 
 def load_files(*files: str) -> Loaded | Rejected:

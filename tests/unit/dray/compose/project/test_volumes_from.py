@@ -7,7 +7,7 @@ from typing import Any
 
 from dray.compose import Loaded, LoadRequest, load
 from dray.model import Mount
-from tests.compose_cases.files import FOLDER, MemoryFiles
+from tests.support.compose_cases.files import FOLDER, MemoryFiles
 
 
 def mounts_of_web(**services: dict[str, Any]) -> dict[str, Mount]:

@@ -7,7 +7,7 @@ from typing import Final
 import pytest
 
 from dray.model import IngressRoute, IngressScheme, PortProtocol, PublishedPort, PublishMode
-from tests.compose_views import a_config, project_of, service_of
+from tests.support.compose_configs import a_config, project_of, service_of
 
 _HOST: Final = PublishMode.HOST
 

@@ -24,7 +24,7 @@ from dray.model import (
     Toleration,
     VolumeLoss,
 )
-from tests.compose_views import a_config, project_of, service_of
+from tests.support.compose_configs import a_config, project_of, service_of
 
 
 def test_every_word_of_a_service() -> None:

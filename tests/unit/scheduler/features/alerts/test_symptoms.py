@@ -48,7 +48,7 @@ from dray.scheduler.store.core.volume_records import (
     VolumeReplication,
 )
 from dray.views import BackupTargetSpec, EtcdStatus, RolloutState, RunHistory, SyncSpec
-from tests.builders import (
+from tests.support.builders import (
     a_key,
     a_node,
     a_record,

@@ -16,7 +16,7 @@ from dray.scheduler.features.autoscaling.external_metrics import MEASURE_INTERVA
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.scaling.metric_values import MetricValue
 from dray.views import ExecOutput
-from tests.builders import a_key, a_task, node_id
+from tests.support.builders import a_key, a_task, node_id
 
 TASK = AssignedTask(node_id(1), a_task(1))
 NO_SERVICES: dict[str, AssignedTask | None] = {}

@@ -29,8 +29,8 @@ from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Put, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.utils import processes
-from tests.builders import CLUSTER_ID, an_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import CLUSTER_ID, an_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 ME = SchedulerId(an_id(1))
 START_S = 1_800_000_000.0  # 8:00 UTC

@@ -9,7 +9,7 @@ import pytest
 from dray.errors import InvalidRequest, PermissionDenied
 from dray.scheduler.features.credentials.core.oidc_rules import check_job, complete_rule
 from dray.views import OidcProvider, OidcRule
-from tests.fakes.oidc import GITHUB_JOB, GITLAB_JOB
+from tests.support.fakes.oidc import GITHUB_JOB, GITLAB_JOB
 
 GITHUB = OidcRule(OidcProvider.GITHUB, "acme/shop", ("refs/heads/main", "refs/tags/v*"))
 GITLAB = replace(GITHUB, provider=OidcProvider.GITLAB)

@@ -16,7 +16,7 @@ from dray.scheduler.features.credentials.core.oidc_rules import (
     read_job,
 )
 from dray.views import OidcProvider, OidcRule
-from tests.fakes.oidc import GITHUB_JOB, GITLAB_JOB
+from tests.support.fakes.oidc import GITHUB_JOB, GITLAB_JOB
 
 GITHUB = OidcRule(OidcProvider.GITHUB, "acme/shop", ("refs/heads/main",))
 GITLAB = replace(GITHUB, provider=OidcProvider.GITLAB)

@@ -24,8 +24,8 @@ from dray.scheduler.store.core.keys import LEADER_KEY, KeyKind, ingress_key, pre
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.sealing import KEY_BYTES, NO_SEALER, Sealer
 from dray.scheduler.store.interface import Committed, Compare, CompareField, Conflict, Put, Txn
-from tests.fakes.store import MemoryData, MemoryStore
-from tests.unit.scheduler.features.ingress.test_wanted import ROUTES, with_routes
+from tests.support.fakes.store import MemoryData, MemoryStore
+from tests.unit.scheduler.features.ingress.builders import ROUTES, with_routes
 
 
 class Stored:

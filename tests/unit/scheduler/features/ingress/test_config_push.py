@@ -14,7 +14,7 @@ from dray.daemon.log import get_logger
 from dray.scheduler.features.ingress.config_push import push_proxy_configs
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
-from tests.unit.scheduler.features.ingress.test_wanted import ROUTES, with_routes
+from tests.unit.scheduler.features.ingress.builders import ROUTES, with_routes
 
 
 async def test_proxies_keep_what_they_have_until_the_leader_knows_better() -> None:

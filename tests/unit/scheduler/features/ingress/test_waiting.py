@@ -6,8 +6,8 @@ import pytest
 
 from dray.model import ContainerSpec, Healthcheck, HealthcheckKind, ImageOptions
 from dray.scheduler.state.core.ingress.routes import ingress_targets, request_wait_s
-from tests.builders import a_service
-from tests.unit.scheduler.features.ingress.test_wanted import with_routes
+from tests.support.builders import a_service
+from tests.unit.scheduler.features.ingress.builders import with_routes
 
 
 @pytest.mark.parametrize(

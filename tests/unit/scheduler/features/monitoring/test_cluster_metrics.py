@@ -36,7 +36,7 @@ from dray.scheduler.store.core.records import ProjectRecord, RunVerdict, VolumeP
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.views import BackupTargetSpec, Problem, Role, RunHistory, User
-from tests.builders import (
+from tests.support.builders import (
     a_key,
     a_record,
     a_service,

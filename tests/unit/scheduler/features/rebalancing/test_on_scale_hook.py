@@ -18,8 +18,8 @@ from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.keys import CLUSTER_KEY, event_key
 from dray.scheduler.store.core.records import EventBatch
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
-from tests.builders import CLUSTER_ID, a_record, a_slot, a_snapshot
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import CLUSTER_ID, a_record, a_slot, a_snapshot
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 
 class Minute(SystemClock):

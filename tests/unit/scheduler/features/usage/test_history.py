@@ -10,8 +10,8 @@ from dray.model import ContainerSpec, ImageOptions, ResourceLimits, ResourceRese
 from dray.scheduler.features.usage.core.explanation import advise_on_resources
 from dray.scheduler.planning.placement.needs import GUESSED_MEMORY_BYTES, estimate_need
 from dray.scheduler.store.core.usage_records import DailyPeak, UsageRecord
-from tests.builders import a_key, a_service
-from tests.usage_cluster import UsageCluster
+from tests.support.builders import a_key, a_service
+from tests.support.clusters.usage import UsageCluster
 
 HOUR_S, DAY_S = 3_600, 86_400
 

@@ -21,8 +21,8 @@ from dray.scheduler.features.risks.core.rehearsal import run_steps
 from dray.scheduler.planning.rebalance import plan_allowed_moves
 from dray.scheduler.planning.rebalance.shortages import predict_drain_shortages
 from dray.views import RebalanceGoal
-from tests.builders import a_service, node_id
-from tests.usage_cluster import UsageCluster
+from tests.support.builders import a_service, node_id
+from tests.support.clusters.usage import UsageCluster
 
 PACKED = ServiceExtensions(policy=PackingPolicy.BINPACK)
 

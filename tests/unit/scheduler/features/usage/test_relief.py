@@ -13,8 +13,8 @@ from dray.scheduler.planning.rebalance.node_autoscaling import NodeRecommender
 from dray.scheduler.planning.rebalance.shortages import list_shortages
 from dray.scheduler.store.core.records import RebalancingRecord
 from dray.views import RebalanceSettings
-from tests.builders import a_service
-from tests.usage_cluster import UsageCluster
+from tests.support.builders import a_service
+from tests.support.clusters.usage import UsageCluster
 
 
 def _crowd(sizes, **options):

@@ -10,13 +10,9 @@ from dray.cluster.replication import PoolSnapshot, PoolVolume, ReplicaAction, Re
 from dray.model import (
     Availability,
     ConstraintOp,
-    Mount,
-    MountKind,
-    NodeCondition,
     Placement,
     PlacementConstraint,
     ProjectSpec,
-    ServiceExtensions,
     VolumeSpec,
 )
 from dray.scheduler.features.volumes.core.health import (
@@ -33,43 +29,17 @@ from dray.scheduler.features.volumes.core.snapshots import (
     find_replica,
     plan_cleanup,
 )
-from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, reconcile
+from dray.scheduler.planning.reconcile import reconcile
 from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.planning.replication.drains import list_drain_moves, list_movable_volumes
 from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.planning.replication.nodes import ReplicationView
-from dray.scheduler.store.core.records import ProjectRecord, VolumePin
+from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
-from tests import builders
-from tests.builders import a_node, a_record, a_slot, a_task, an_info, node_id, reserving
-
-NOW_S = 1_000.0
-LINEAGE = "1-5000"
-
-
-def service(name="db", sources=("data",), loss_max_s=60.0, **options):
-    """Return a service that mounts volumes."""
-    mounts = tuple(Mount(MountKind.VOLUME, source, f"/{source}") for source in sources)
-    container = replace(builders.a_container(), mounts=mounts)
-    extensions = ServiceExtensions(volume_loss_max_s=loss_max_s)
-    return builders.a_service(name, container=container, dray=extensions, **options)
-
-
-def cluster(*services, zones="aaaa", tasks=None, is_held=False) -> ReplicationView:
-    """Return a node for each letter of `zones`; n1 has the volumes data and wal."""
-    specs = tuple(VolumeSpec(key, f"shop_{key}", copies=2) for key in ("data", "wal"))
-    state = VolumeReplication(is_pooled=True, is_held=is_held)
-    pins = (VolumePin("shop", s.name, node_id(1), 5.0, True, replication=state) for s in specs)
-    nodes = [a_node(number, labels={"zone": zone}) for number, zone in enumerate(zones, 1)]
-    snapshot = replace(
-        builders.a_snapshot(map(a_record, services), tasks, nodes=nodes),
-        projects={"shop": ProjectRecord(ProjectSpec("shop", volumes=specs))},
-        volume_pins={VolumeKey("shop", pin.volume): pin for pin in pins},
-    )
-    ready = NodeObservation(NodeCondition.READY, 0.0, volumes=frozenset(s.name for s in specs))
-    observed = {node_id(n): replace(ready, info=an_info(n)) for n in range(1, len(zones) + 1)}
-    return ReplicationView(snapshot, ObservedState(observed), NOW_S)
+from tests.support import builders
+from tests.support.builders import a_node, a_slot, a_task, node_id, reserving
+from tests.unit.scheduler.features.volumes.builders import LINEAGE, NOW_S, cluster, service
 
 
 def holders_of(view: ReplicationView, load=None) -> list[str]:

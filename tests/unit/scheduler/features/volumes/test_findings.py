@@ -12,8 +12,8 @@ from dray.scheduler.features.volumes.core.inventory.findings import list_data_sy
 from dray.scheduler.features.volumes.core.moves import check_move
 from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.store.core.snapshot import VolumeKey
-from tests.builders import a_node, a_slot, node_id
-from tests.unit.scheduler.commands.test_one_writer import store
+from tests.support.builders import a_node, a_slot, node_id
+from tests.unit.scheduler.commands.cluster import store
 
 HOME = "/var/lib/postgresql"
 

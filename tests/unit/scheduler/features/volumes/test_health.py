@@ -14,22 +14,24 @@ from dray.scheduler.features.volumes.core.health import (
     find_problem,
 )
 from dray.views import Replica, ReplicatedVolume
-from tests.unit.scheduler.features.volumes.test_core import cluster, service
-from tests.unit.scheduler.features.volumes.test_operation_facts import pause, silence, with_pin
-from tests.unit.scheduler.features.volumes.test_protection import (
+from tests.unit.scheduler.features.volumes.builders import (
+    IN_ZONE_A,
     N1,
     N2,
     N3,
     N4,
+    cluster,
     group_of,
     lose,
     protected,
+    service,
+    with_copies,
     with_managers,
     with_node,
     with_record,
     with_state,
 )
-from tests.unit.scheduler.features.volumes.test_replica_rules import IN_ZONE_A, with_copies
+from tests.unit.scheduler.features.volumes.operations import pause, silence, with_pin
 
 MANUAL = protected(service(loss_max_s=0.0))
 SYNCED = HolderHealth(95.0, is_synced=True)

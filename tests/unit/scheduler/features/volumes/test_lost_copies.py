@@ -13,14 +13,15 @@ from dray.scheduler.features.volumes.core.promotion import is_copy_lost, is_fail
 from dray.scheduler.features.volumes.core.restore_plan import choose_restore_node
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from tests.builders import a_container, a_service, a_slot, a_task, node_id
-from tests.unit.scheduler.features.volumes.test_core import cluster, service
-from tests.unit.scheduler.features.volumes.test_protection import (
+from tests.support.builders import a_container, a_service, a_slot, a_task, node_id
+from tests.unit.scheduler.features.volumes.builders import (
     DATA,
+    cluster,
     group_of,
     lose,
     problem_of,
     protected,
+    service,
     with_node,
     with_state,
 )

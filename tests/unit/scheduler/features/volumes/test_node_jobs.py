@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from dray.cluster.backup_jobs import BackupCredentials, BackupJob, BackupReport, TunnelData
 from dray.scheduler.features.volumes.backups import node_jobs
 from dray.scheduler.state.transfers import Transfers
-from tests.builders import a_node
+from tests.support.builders import a_node
 
 
 class OlderJob:

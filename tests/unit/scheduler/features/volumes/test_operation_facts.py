@@ -8,7 +8,6 @@ import pytest
 
 from dray.errors import DrayError, FailedPrecondition, NotFound, Unavailable
 from dray.model import (
-    Availability,
     EventKind,
     EventLevel,
     NodeCondition,
@@ -26,51 +25,36 @@ from dray.scheduler.planning.replication.groups import list_groups
 from dray.scheduler.store.core.records import ProjectRecord, RolloutVerdict, VolumeCopy
 from dray.scheduler.store.core.volume_records import VolumeReplication
 from dray.views import Problem, RolloutState
-from tests.builders import a_slot, a_snapshot, a_task
-from tests.unit.scheduler.features.volumes.test_core import NOW_S, cluster, service
-from tests.unit.scheduler.features.volumes.test_operation_rules import (
-    DATA,
-    PLAIN,
-    POOLED,
-    WAL,
-    at,
-    running,
-)
-from tests.unit.scheduler.features.volumes.test_protection import (
+from tests.support.builders import a_slot, a_task
+from tests.unit.scheduler.features.volumes.builders import (
     N1,
     N2,
     N3,
     N4,
+    NOW_S,
+    cluster,
     group_of,
     lose,
     protected,
-    with_node,
-    with_record,
+    service,
     with_state,
+    with_store,
 )
-
-DB = a_task(1, a_slot(1, "db"))
-
-
-def with_store(view, **changes):
-    """Change the store."""
-    return replace(view, snapshot=replace(view.snapshot, **changes))
-
-
-def with_tasks(view, tasks):
-    """Assign tasks, by number of the node."""
-    return with_store(view, assignments=a_snapshot(tasks=tasks).assignments)
-
-
-def with_pin(view, **changes):
-    """Change the pin of shop/data."""
-    pins = view.snapshot.volume_pins
-    return with_store(view, volume_pins={**pins, DATA: replace(pins[DATA], **changes)})
-
-
-def silence(view, node=N1, condition=NodeCondition.AGENT_DOWN):
-    """Let a node be neither connected nor lost."""
-    return with_node(view, node, condition=condition, condition_since_unix_s=NOW_S)
+from tests.unit.scheduler.features.volumes.operations import (
+    DATA,
+    DB,
+    GONE,
+    PLAIN,
+    POOLED,
+    SINGLE,
+    WAL,
+    at,
+    pause,
+    running,
+    silence,
+    with_pin,
+    with_tasks,
+)
 
 
 def without_volumes(view):
@@ -110,9 +94,6 @@ def test_a_step_depends_only_on_the_nodes_that_it_uses(operation, needed):
         lost, absent = (facts_of(fail(view, node), operation) for fail in (lose, silence))
         assert (lost.lost_node, lost.absent_node, lost.elapsed_s) == (name, "", 7.0)
         assert (absent.lost_node, absent.absent_node) == ("", name)
-
-
-GONE = with_node(protected(), N1, volumes=frozenset())
 
 
 @pytest.mark.parametrize(
@@ -348,11 +329,6 @@ TWO_HOLDERS = with_state(protected(), holders=(N2, N3))
 ROLLOUT = RolloutVerdict(ServiceKey("shop", "db"), RolloutState.RUNNING, 1, 2, NOW_S)
 
 
-def pause(view, node):
-    """Let a node take no new tasks."""
-    return with_record(view, node, availability=Availability.PAUSE)
-
-
 @pytest.mark.parametrize(
     ("view", "requested", "synced", "expected"),
     [
@@ -400,7 +376,6 @@ def test_only_a_lost_copy_is_recovered():
 
 
 UNPINNED = with_store(protected(), volume_pins={})
-SINGLE = with_store(protected(), volume_pins={DATA: PLAIN})
 
 
 def test_a_plain_volume_moves_from_its_current_copy():

@@ -19,21 +19,23 @@ from dray.scheduler.features.volumes.core.operations import (
     VolumeBusy,
     Wait,
 )
-from dray.scheduler.store.core.records import VolumePin
-from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import (
     OperationError,
     VolumeOperation,
     VolumeReplication,
 )
-from tests.builders import node_id
-from tests.unit.scheduler.features.volumes.test_core import cluster, service
+from tests.unit.scheduler.features.volumes.builders import N2
+from tests.unit.scheduler.features.volumes.operations import (
+    DATA,
+    PLAIN,
+    POOLED,
+    SHOP,
+    WAL,
+    at,
+    running,
+    store,
+)
 
-N1, N2 = node_id(1), node_id(2)
-DATA, WAL = VolumeKey("shop", "shop_data"), VolumeKey("shop", "shop_wal")
-SHOP = cluster(service()).snapshot
-PLAIN = VolumePin("shop", "shop_data", N1, 5.0, is_made=True)
-POOLED = SHOP.volume_pins[DATA]
 CLEANUPS = [
     (Kind.TRANSFER, Step.REMOVE_SOURCE),
     (Kind.TRANSFER, Step.REMOVE_COPY),
@@ -41,22 +43,6 @@ CLEANUPS = [
     (Kind.CONVERT, Step.RECORD_PLACES),
 ]
 MAIN_STEPS = [(k, s) for k in Kind for s in operations.STEPS[k] if (k, s) not in CLEANUPS]
-
-
-def at(kind, step=None, **fields):
-    """Return an operation at a step, by default its first."""
-    step = operations.STEPS[kind][0] if step is None else step
-    return replace(operations.enter_step(VolumeOperation("old", kind), step), **fields)
-
-
-def store(*pins):
-    """Return the store with only these pins."""
-    return replace(SHOP, volume_pins={VolumeKey(pin.project, pin.volume): pin for pin in pins})
-
-
-def running(operation, pin=POOLED):
-    """Return a pin with an operation."""
-    return operations.with_operation(pin, operation)
 
 
 def begin(snapshot, kind, keys=(DATA,), **fields):

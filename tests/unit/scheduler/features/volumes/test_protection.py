@@ -9,17 +9,12 @@ import pytest
 from dray.cluster.replication import (
     LeaseState,
     PoolSnapshot,
-    PoolVolume,
-    ReplicaReport,
     WriteLease,
 )
 from dray.model import Availability, Mount, MountKind, NodeCondition, SlotKey
 from dray.scheduler.features.volumes.core.health import (
-    GroupHealth,
-    HolderHealth,
     ImageCheck,
     describe_volumes,
-    find_problem,
 )
 from dray.scheduler.features.volumes.core.leases import (
     choose_witnesses,
@@ -28,67 +23,34 @@ from dray.scheduler.features.volumes.core.leases import (
 )
 from dray.scheduler.features.volumes.core.promotion import (
     Takeover,
-    choose_takeover,
     explain_excess_loss,
     is_failover_due,
 )
 from dray.scheduler.planning.replication.drains import explain_immovable, list_movable_volumes
-from dray.scheduler.planning.replication.groups import list_group_images, list_groups
+from dray.scheduler.planning.replication.groups import list_group_images
 from dray.scheduler.planning.replication.remains import with_remains
-from dray.scheduler.store.core.records import SchedulerRecord
-from dray.scheduler.store.core.snapshot import VolumeKey
-from tests.builders import a_record, an_id, node_id, reserving
-from tests.unit.scheduler.features.volumes.test_core import LINEAGE, NOW_S, cluster, service
+from tests.support.builders import a_record, node_id, reserving
+from tests.unit.scheduler.features.volumes.builders import (
+    LEASE,
+    N1,
+    N2,
+    N3,
+    N4,
+    NOW_S,
+    describe,
+    group_of,
+    lose,
+    problem_of,
+    protected,
+    service,
+    take_over,
+    with_managers,
+    with_node,
+    with_record,
+    with_state,
+)
 
-N1, N2, N3, N4 = map(node_id, (1, 2, 3, 4))
-DATA = VolumeKey("shop", "shop_data")
-LEASE = WriteLease(b"a", (N2, N3), is_acquired=True)
 ANONYMOUS = frozenset({(SlotKey("shop", "db", 1), "/data/pg")})
-
-
-def group_of(view):
-    """Return the group of shop/data."""
-    return list_groups(view.snapshot)[0]
-
-
-def with_state(view, **changes):
-    """Change the stored state of shop/data."""
-    pin = view.snapshot.volume_pins[DATA]
-    pins = {DATA: replace(pin, replication=replace(pin.replication, **changes))}
-    return replace(view, snapshot=replace(view.snapshot, volume_pins=pins))
-
-
-def with_node(view, node, **changes):
-    """Change what the leader has observed of a node."""
-    nodes = {**view.observed.nodes, node: replace(view.observed.nodes[node], **changes)}
-    return replace(view, observed=replace(view.observed, nodes=nodes))
-
-
-def with_record(view, node, **changes):
-    """Change a node's record."""
-    nodes = {**view.snapshot.nodes, node: replace(view.snapshot.nodes[node], **changes)}
-    return replace(view, snapshot=replace(view.snapshot, nodes=nodes))
-
-
-def with_managers(view, *nodes, store_signer="ca"):
-    """Make nodes managers; without a signer, their etcd is external."""
-    for node in nodes:
-        view = with_record(view, node, is_manager=True)
-    schedulers = {an_id(1): SchedulerRecord(an_id(1), "n1:7400", store_signer=store_signer)}
-    return replace(view, snapshot=replace(view.snapshot, schedulers=schedulers))
-
-
-def protected(spec=None):
-    """Return a cluster in which shop/data on n1 has a lease, a replica on n2, and may lose 60 s."""
-    view = with_state(cluster(spec or service()), holders=(N2,), leases=(LEASE,))
-    return with_node(view, N1, has_reported_all_volumes=True)
-
-
-def lose(view, node=N1, for_s=100.0, **changes):
-    """Let a node be down."""
-    return with_node(
-        view, node, condition=NodeCondition.DOWN, condition_since_unix_s=NOW_S - for_s, **changes
-    )
 
 
 def store_remains(view):
@@ -103,28 +65,6 @@ def store_remains(view):
     return with_node(
         view, N1, has_reported_all_volumes=False, anonymous_data=frozenset(), is_host_up=None
     )
-
-
-def take_over(view, stopped_s, **ages_s):
-    """Choose among replicas of these ages, by node name."""
-    reports = {
-        node_id(int(name[1])): ReplicaReport(
-            (PoolVolume("shop_data", snapshots=(PoolSnapshot(name, LINEAGE, age_s),)),)
-        )
-        for name, age_s in ages_s.items()
-    }
-    return choose_takeover(view, group_of(view), list(reports), reports, stopped_s)
-
-
-def describe(view, age_s=5.0):
-    """Return shop/data as `volume ls` gets it."""
-    return next(describe_volumes(view, group_of(view), {N2: age_s}, ""))
-
-
-def problem_of(view, **fields):
-    """Return the problem of shop/data, whose replica is 5 s old."""
-    health = GroupHealth({N2: HolderHealth(95.0, is_synced=True)}, **fields)
-    return find_problem(view, group_of(view), health, 100.0)
 
 
 # ---- the rules of a failover

@@ -29,9 +29,17 @@ from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import RolloutState
-from tests.builders import CountingIds, a_node, a_snapshot, a_task, an_info, node_id, task_id
-from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.commands.test_ownership import call_as
+from tests.support.builders import (
+    CountingIds,
+    a_node,
+    a_snapshot,
+    a_task,
+    an_info,
+    node_id,
+    task_id,
+)
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.scheduler.commands.cluster import call_as
 
 FILE = """
 services:

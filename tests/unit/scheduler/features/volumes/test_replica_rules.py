@@ -17,16 +17,12 @@ from dray.cluster.replication import (
 )
 from dray.model import (
     Availability,
-    ConstraintOp,
     EventKind,
     EventLevel,
     ImageOptions,
     Mount,
     MountKind,
     NodeCondition,
-    Placement,
-    PlacementConstraint,
-    ProjectSpec,
     PullPolicy,
     ServiceKey,
     ServiceMode,
@@ -53,75 +49,52 @@ from dray.scheduler.planning.replication.groups import (
     list_groups,
 )
 from dray.scheduler.planning.replication.remains import with_remains
-from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
+from dray.scheduler.store.core.records import VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeReplication
 from dray.views import PlannedAction, PlannedActionKind
-from tests.builders import a_slot, a_task, node_id, reserving
-from tests.unit.scheduler.features.volumes.test_core import LINEAGE, NOW_S, cluster, service
-from tests.unit.scheduler.features.volumes.test_operation_facts import (
-    DB,
-    pause,
-    silence,
-    with_pin,
-    with_store,
-    with_tasks,
-)
-from tests.unit.scheduler.features.volumes.test_protection import (
+from tests.support.builders import a_slot, a_task, node_id, reserving
+from tests.unit.scheduler.features.volumes.builders import (
     DATA,
+    IN_ZONE_A,
     LEASE,
+    LINEAGE,
     N1,
     N2,
     N3,
     N4,
+    NOW_S,
+    also_mounting,
+    cluster,
+    declare,
     group_of,
     lose,
     protected,
+    remove,
+    service,
     take_over,
+    with_container,
+    with_copies,
+    with_extensions,
     with_node,
     with_record,
     with_state,
+    with_store,
+)
+from tests.unit.scheduler.features.volumes.operations import (
+    DB,
+    pause,
+    silence,
+    with_pin,
+    with_tasks,
 )
 
 JOB = ServiceMode(ServiceModeKind.REPLICATED_JOB)
-IN_ZONE_A = Placement((PlacementConstraint("node.labels.zone", ConstraintOp.EQUAL, "a"),))
-
-
-def declare(view, *volumes):
-    """Replace the volumes in the project's file."""
-    return with_store(view, projects={"shop": ProjectRecord(ProjectSpec("shop", volumes=volumes))})
-
-
-def with_copies(view, copies):
-    """Ask for a number of copies of shop/data."""
-    return declare(view, VolumeSpec("data", "shop_data", copies=copies))
 
 
 def drain(view, node):
     """Drain a node."""
     return with_record(view, node, availability=Availability.DRAIN)
-
-
-def remove(view, node):
-    """Remove a node from the cluster."""
-    view = with_store(view, nodes={k: v for k, v in view.snapshot.nodes.items() if k != node})
-    nodes = {k: v for k, v in view.observed.nodes.items() if k != node}
-    return replace(view, observed=replace(view.observed, nodes=nodes))
-
-
-def with_container(spec, **changes):
-    """Change a service's container."""
-    return replace(spec, task=replace(spec.task, container=replace(spec.task.container, **changes)))
-
-
-def with_extensions(spec, **changes):
-    """Change a service's `x-dray`."""
-    return replace(spec, dray=replace(spec.dray, **changes))
-
-
-def also_mounting(spec, *mounts):
-    """Add mounts to a service."""
-    return with_container(spec, mounts=(*spec.task.container.mounts, *mounts))
 
 
 # ---- nodes

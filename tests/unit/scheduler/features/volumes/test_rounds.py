@@ -16,7 +16,7 @@ from dray.scheduler.features.volumes.rounds import find_due_time, run_round
 from dray.scheduler.planning.replication.groups import GroupVolume, VolumeGroup
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.volume_records import VolumeReplication
-from tests.builders import node_id
+from tests.support.builders import node_id
 
 PIN = VolumePin("shop", "shop_data", node_id(1), replication=VolumeReplication(is_pooled=True))
 GROUP = VolumeGroup((GroupVolume(VolumeSpec("data", "shop_data", copies=2), PIN),), {})

@@ -32,19 +32,20 @@ from dray.scheduler.store.core.volume_records import (
     VolumeOperation,
     VolumeReplication,
 )
-from tests.builders import a_key, a_slot, a_task, node_id, reserving
-from tests.unit.scheduler.features.risks import test_prediction
-from tests.unit.scheduler.features.volumes.test_core import cluster, service
-from tests.unit.scheduler.features.volumes.test_protection import (
+from tests.support.builders import a_key, a_slot, a_task, node_id, reserving
+from tests.unit.scheduler.features.risks import cluster as risks
+from tests.unit.scheduler.features.volumes.builders import (
     DATA,
     LEASE,
+    cluster,
     describe,
     group_of,
     lose,
+    service,
     with_record,
     with_state,
 )
-from tests.unit.scheduler.planning.round.test_sets import Cluster, as_services
+from tests.unit.scheduler.planning.round.set_cluster import Cluster, as_services
 
 N1, N2, N3 = map(node_id, (1, 2, 3))
 PORT = {"ports": (PublishedPort(5432, 5432, mode=PublishMode.HOST),)}
@@ -196,7 +197,7 @@ def test_a_drain_waits_until_the_service_that_it_moved_serves(drain_revision, re
     """A service that moved for another reason does not delay it."""
     promotions = (ReplicaPromotion(drain_revision=drain_revision),)
     state = VolumeReplication(is_pooled=True, holders=(N3,), promotions=promotions)
-    moved = test_prediction.Cluster().run("db", 2, data=True, replication=state)
+    moved = risks.Cluster().run("db", 2, data=True, replication=state)
     moved.attempts = {key: replace(item, **report) for key, item in moved.attempts.items()}
     moved.drained.append(1)
     assert moved.judge(1) == verdict

@@ -19,7 +19,7 @@ from dray.scheduler.features.volumes.core.restore_plan import describe_destinati
 from dray.scheduler.planning.replication.groups import lineage_of, list_groups
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.keys import project_key, volume_key
-from dray.scheduler.store.core.records import VolumeCopy, VolumePin
+from dray.scheduler.store.core.records import VolumeCopy
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import (
     BackupStatus,
@@ -28,56 +28,45 @@ from dray.scheduler.store.core.volume_records import (
 )
 from dray.scheduler.store.interface import Compare, CompareField, Put
 from dray.views import RecoverVolumeResponse, RunHistory, StoredVolume
-from tests.builders import a_record, a_service, a_task, node_id
-from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.commands.test_ownership import call_as
-from tests.unit.scheduler.features.volumes.test_core import LINEAGE, cluster, service
-from tests.unit.scheduler.features.volumes.test_operation_facts import (
-    DB,
-    GONE,
-    SINGLE,
-    silence,
-    with_pin,
-    with_store,
-    with_tasks,
-)
-from tests.unit.scheduler.features.volumes.test_operation_rules import (
-    DATA,
-    PLAIN,
-    POOLED,
-    WAL,
-    at,
-    running,
-)
-from tests.unit.scheduler.features.volumes.test_protection import (
+from tests.support.builders import a_record, a_service, a_task, node_id
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.scheduler.commands.cluster import call_as
+from tests.unit.scheduler.features.volumes.builders import (
+    IN_ZONE_A,
+    LINEAGE,
     N1,
     N2,
     N3,
+    cluster,
+    declare,
     lose,
     protected,
+    remove,
+    service,
+    with_extensions,
     with_node,
     with_record,
     with_state,
+    with_store,
 )
-from tests.unit.scheduler.features.volumes.test_replica_rules import (
-    IN_ZONE_A,
-    declare,
-    remove,
-    with_extensions,
+from tests.unit.scheduler.features.volumes.operations import (
+    DATA,
+    DB,
+    GONE,
+    PLAIN,
+    POOLED,
+    SINGLE,
+    WAL,
+    at,
+    running,
+    silence,
+    with_pin,
+    with_tasks,
 )
+from tests.unit.scheduler.features.volumes.writers import add_pins, on, with_pins
 
 CALL = replace(call_as(""), now_unix_s=50.0)
 STALE = with_pin(SINGLE, generation=2, stale_copies=(VolumeCopy(N2, "n2", 1, True),))
-
-
-def with_pins(view, *pins):
-    """Replace all pins."""
-    return with_store(view, volume_pins={VolumeKey(p.project, p.volume): p for p in pins})
-
-
-def on(number, volume, project="shop", **fields):
-    """Return the pin of a volume with data on a node."""
-    return VolumePin(project, volume, node_id(number), **{"is_made": True, **fields})
 
 
 # ---- recovery
@@ -288,11 +277,6 @@ def deploy_twice():
 
 
 SHOP = deploy_twice()
-
-
-def add_pins(view, *pins):
-    """Add or replace pins."""
-    return with_pins(view, *view.snapshot.volume_pins.values(), *pins)
 
 
 def fork(view, source="jobs", destination="copy", is_tenant=False):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.storage.core import NodeVolume, plan_prune
+from dray.cli.core.storage import NodeVolume, plan_prune
 from dray.cli.views.storage import VolumesView, prune_lines, removal_line
 from dray.scheduler.features.volumes.core.mounts import with_mounting_services
 from dray.views import StorageAnswer, StoredVolume
-from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.commands.test_ownership import Cluster
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.scheduler.commands.cluster import Cluster
 
 FILE = """
 services:

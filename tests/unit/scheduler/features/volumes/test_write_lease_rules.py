@@ -41,7 +41,15 @@ from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import ReplicaPromotion, VolumeReplication
-from tests.builders import a_container, a_node, a_record, a_service, a_snapshot, an_info, node_id
+from tests.support.builders import (
+    a_container,
+    a_node,
+    a_record,
+    a_service,
+    a_snapshot,
+    an_info,
+    node_id,
+)
 
 OLD = WriteLease(b"old", ("a", "b"), is_acquired=True)
 NEW = WriteLease(b"new", ("c",))

@@ -23,8 +23,8 @@ from dray.scheduler.store.core.keys import CLUSTER_KEY, scheduler_key
 from dray.scheduler.store.core.records import SchedulerRecord
 from dray.scheduler.store.interface import Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from tests.builders import CLUSTER_ID, an_id
-from tests.fakes.store import MemoryData, MemoryStore
+from tests.support.builders import CLUSTER_ID, an_id
+from tests.support.fakes.store import MemoryData, MemoryStore
 
 OWN, PEER = HostPort("192.0.2.1", 7400), HostPort("192.0.2.2", 7400)
 

@@ -38,7 +38,7 @@ from dray.scheduler.leader.election.core import (
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.core.snapshot import Leader
 from dray.scheduler.store.interface import LeaseId
-from tests.builders import CLUSTER_ID, an_id
+from tests.support.builders import CLUSTER_ID, an_id
 
 ME, OTHER = SchedulerId(an_id(1)), SchedulerId(an_id(2))
 LEASE, NEXT_LEASE, OTHER_LEASE = LeaseId(11), LeaseId(12), LeaseId(21)

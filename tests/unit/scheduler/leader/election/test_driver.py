@@ -25,9 +25,9 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Committed, Conflict, LeaseLost, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from tests.builders import CLUSTER_ID, CountingIds, an_id
-from tests.fakes.store import CommitFault, MemoryData, MemoryStore
 from tests.lab.wait import until
+from tests.support.builders import CLUSTER_ID, CountingIds, an_id
+from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 
 DEADLINE_S = 10.0
 CLOCK = SystemClock()

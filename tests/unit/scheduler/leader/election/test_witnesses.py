@@ -11,7 +11,7 @@ from dray.scheduler.leader.election.driver import Election
 from dray.scheduler.leader.election.prober import REPORT_WINDOW_S, LeaderHostFailureDetector
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.mirror import StoreCache
-from tests.builders import node_id
+from tests.support.builders import node_id
 
 EPOCH = Epoch(1, 7)
 

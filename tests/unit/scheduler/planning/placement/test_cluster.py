@@ -13,7 +13,7 @@ from dray.scheduler.planning.placement.columns.cluster import (
     subtract_demand,
 )
 from dray.scheduler.planning.placement.node import BUILTIN_RESOURCE_NAMES
-from tests.builders import a_key, a_placement_node, a_share, node_id
+from tests.support.builders import a_key, a_placement_node, a_share, node_id
 
 HUGE = 2**63 - 1
 

@@ -36,7 +36,7 @@ from dray.scheduler.planning.placement import (
     build_placement_view,
     place,
 )
-from tests.builders import (
+from tests.support.builders import (
     GIB,
     a_container,
     a_group,

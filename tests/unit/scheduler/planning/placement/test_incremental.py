@@ -33,7 +33,7 @@ from dray.scheduler.planning.placement import (
     update_placement_view,
 )
 from dray.scheduler.planning.placement.fill import EXAMINED_ROWS_MIN
-from tests.builders import (
+from tests.support.builders import (
     GIB,
     a_group,
     a_key,

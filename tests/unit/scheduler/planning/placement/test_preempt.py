@@ -27,7 +27,7 @@ from dray.scheduler.planning.placement import (
     build_placement_view,
     place,
 )
-from tests.builders import a_group, a_placement_node, a_service, a_slot, node_id, reserving
+from tests.support.builders import a_group, a_placement_node, a_service, a_slot, node_id, reserving
 
 
 def spec(name: str, cpus: float, priority: int = 0, *, preempts: bool = False) -> ServiceSpec:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from benchmarks.placement.compaction import exact_freed, half_empty
+from benchmarks.scheduler.placement.compaction import exact_freed, half_empty
 from dray.model import (
     ConstraintOp,
     Placement,
@@ -29,7 +29,7 @@ from dray.scheduler.planning.placement import (
     place,
     plan_moves,
 )
-from tests.builders import a_key, a_placement_node, a_service, a_slot, node_id, reserving
+from tests.support.builders import a_key, a_placement_node, a_service, a_slot, node_id, reserving
 
 
 def share(of: ServiceSpec, count: int = 1, *, pinned: bool = False) -> RunningTasks:

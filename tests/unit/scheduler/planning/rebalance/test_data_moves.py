@@ -28,7 +28,7 @@ from dray.scheduler.store.core.records import (
 )
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeReplication
-from tests.builders import (
+from tests.support.builders import (
     a_container,
     a_node,
     a_record,
@@ -39,7 +39,7 @@ from tests.builders import (
     node_id,
     task_id,
 )
-from tests.unit.scheduler.planning.rebalance.test_run import (
+from tests.unit.scheduler.planning.rebalance.builders import (
     NOW_S,
     ON,
     ORDER,

@@ -11,7 +11,7 @@ from dray.scheduler.planning.reconcile import (
     Plan,
     StopTask,
 )
-from tests.builders import a_slot, node_id, task_id
+from tests.support.builders import a_slot, node_id, task_id
 
 REVISION = ServiceRevision(1)
 

@@ -21,7 +21,7 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import is_node_sc
 from dray.scheduler.state.core.lookup import refuse_if_unreadable
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import (
+from tests.support.builders import (
     CountingIds,
     a_key,
     a_node,

@@ -23,8 +23,8 @@ from dray.scheduler.planning.reconcile import ActionReason, StopTask
 from dray.scheduler.store.core.keys import rollout_key
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.views import RolloutState
-from tests.builders import a_key, a_record, a_service
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_key, a_record, a_service
 
 GLOBAL = ServiceMode(ServiceModeKind.GLOBAL, 0)
 

@@ -8,9 +8,9 @@ from dray.deploy.host_notes import check_host_assumptions
 from dray.model import NodeCondition, ServiceKey
 from dray.scheduler.planning.rebalance import unmovable_services
 from dray.scheduler.planning.reconcile.data.host_groups import get_host_ties
-from tests.builders import a_record
-from tests.compose_views import project_of
 from tests.contract.reconcile.world import World
+from tests.support.builders import a_record
+from tests.support.compose_configs import project_of
 
 
 def _bind(path, *others, read_only=False):

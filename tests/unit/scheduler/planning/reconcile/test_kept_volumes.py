@@ -12,8 +12,8 @@ from dray.scheduler.planning.reconcile import DeleteProject, NodeObservation, Ob
 from dray.scheduler.planning.reconcile.project_removal import VolumeClaims, VolumeReleases
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
-from tests.builders import node_id
-from tests.unit.scheduler.planning.reconcile.test_project_removal import plan_of, removing
+from tests.support.builders import node_id
+from tests.unit.scheduler.planning.reconcile.project_removal import plan_of, removing
 
 DATA = NodeVolume("shop", "data", "shop_data")
 EXTERNAL = NodeVolume("", "", "ext")

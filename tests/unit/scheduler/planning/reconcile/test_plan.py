@@ -18,7 +18,7 @@ from dray.model import (
 from dray.scheduler.planning.reconcile import CreateTask, ObservedState, reconcile
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from tests.builders import CountingIds, a_record, a_service, a_snapshot, node_id
+from tests.support.builders import CountingIds, a_record, a_service, a_snapshot, node_id
 
 
 def with_mount(kind: MountKind, source: str = "data") -> ServiceSpec:

@@ -12,34 +12,19 @@ from dray.scheduler.planning.reconcile import (
     DeleteVerdict,
     NodeObservation,
     ObservedState,
-    Plan,
     VolumeRemoval,
-    reconcile,
 )
 from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
-from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy, VolumePin
-from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from tests.builders import CountingIds, a_node, a_record, a_snapshot, a_task, an_info, node_id
-
-NOW_S = 1_000.0
-OWN = VolumeSpec("data", "shop_data")
-FOREIGN = VolumeSpec("ext", "ext", external=True)
-SHARED = VolumeSpec("both", "both")
-PIN = VolumePin("shop", "shop_data", node_id(1), 5.0, is_made=True)
-
-
-def removing(*, with_volumes: bool = True, pins: tuple[VolumePin, ...] = (PIN,)) -> Snapshot:
-    """Return two nodes and project shop, of which nothing runs any more; blog stays."""
-    shop = ProjectSpec("shop", volumes=(OWN, FOREIGN, SHARED))
-    blog = ProjectSpec("blog", volumes=(SHARED,))
-    return replace(
-        a_snapshot(nodes=[a_node(1), a_node(2)]),
-        projects={
-            "shop": ProjectRecord(shop, is_removing=True, remove_volumes=with_volumes),
-            "blog": ProjectRecord(blog),
-        },
-        volume_pins={VolumeKey(pin.project, pin.volume): pin for pin in pins},
-    )
+from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy
+from tests.support.builders import (
+    a_node,
+    a_record,
+    a_snapshot,
+    a_task,
+    an_info,
+    node_id,
+)
+from tests.unit.scheduler.planning.reconcile.project_removal import NOW_S, PIN, plan_of, removing
 
 
 def having(*volumes: set[str] | None) -> ObservedState:
@@ -56,11 +41,6 @@ def having(*volumes: set[str] | None) -> ObservedState:
             for number, names in enumerate(volumes, start=1)
         }
     )
-
-
-def plan_of(snapshot: Snapshot, observed: ObservedState) -> Plan:
-    """Return the plan."""
-    return reconcile(snapshot, observed, NOW_S, CountingIds())
 
 
 def test_nodes_remove_its_own_volumes_alone() -> None:

@@ -23,7 +23,7 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.reconcile.inputs.planning_context import SINGLETON_FAILOVER_WAIT_S
 from dray.scheduler.store.core.records import NodeVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import (
+from tests.support.builders import (
     CountingIds,
     a_node,
     a_record,

@@ -8,9 +8,9 @@ from dray.model import NodeCondition
 from dray.scheduler.commands.core import projects
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import StopTask
-from tests.builders import a_snapshot, node_id
-from tests.unit.scheduler.commands.test_ownership import call_as
-from tests.unit.scheduler.planning.reconcile.test_succession import deploy, plan, task_of
+from tests.support.builders import a_snapshot, node_id
+from tests.unit.scheduler.commands.cluster import call_as
+from tests.unit.scheduler.planning.reconcile.succession import deploy, plan, task_of
 
 CHAIN = {
     "db": "image: a",

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from dray.model import TaskAssignment
 from dray.scheduler.planning.reconcile import AssignedTask, TaskIndex
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import a_key, a_slot, a_snapshot, a_task, node_id, task_id
+from tests.support.builders import a_key, a_slot, a_snapshot, a_task, node_id, task_id
 
 SERVICES = ("db", "web")
 

@@ -9,9 +9,9 @@ import pytest
 from dray.scheduler.planning.reconcile.data.users import list_services, list_tasks
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from tests.builders import a_slot, a_snapshot, a_task, node_id
-from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.commands.test_ownership import Cluster
+from tests.support.builders import a_slot, a_snapshot, a_task, node_id
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.scheduler.commands.cluster import Cluster
 
 FILE = """
 services:

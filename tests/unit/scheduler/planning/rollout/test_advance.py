@@ -16,7 +16,7 @@ from dray.scheduler.planning.rollout import (
 from dray.scheduler.planning.rollout.advance import STORED_BATCHES_MAX
 from dray.scheduler.store.core.records import RolloutBatch, RolloutVerdict
 from dray.views import RolloutState
-from tests.builders import a_key, a_record, a_service
+from tests.support.builders import a_key, a_record, a_service
 
 OLD, NEW = ServiceRevision(1), ServiceRevision(2)
 WAITS = SlotRolloutStatus(old_revision=OLD)

@@ -21,7 +21,7 @@ from dray.scheduler.planning.round.service_events import TaskFailureEvents, verd
 from dray.scheduler.store.core.events import EventDraft
 from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.views import RolloutState
-from tests.builders import a_key, a_slot, a_snapshot, task_id
+from tests.support.builders import a_key, a_slot, a_snapshot, task_id
 
 SLOTS: dict[TaskId, SlotKey] = {task_id(number): a_slot(number) for number in range(1, 101)}
 

@@ -19,7 +19,7 @@ from dray.scheduler.planning.round.plan import RoundPlan, plan_round
 from dray.scheduler.planning.round.transactions import WriteBatch, step_batches
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot
-from tests.builders import (
+from tests.support.builders import (
     EPOCH,
     CountingIds,
     a_node,

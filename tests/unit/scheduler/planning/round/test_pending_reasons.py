@@ -25,8 +25,8 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import RunHistory
-from tests.builders import EPOCH, GIB, a_container, a_group, a_record, a_service, node_id
-from tests.unit.scheduler.planning.round.test_plan import Leader, asking
+from tests.support.builders import EPOCH, GIB, a_container, a_group, a_record, a_service, node_id
+from tests.unit.scheduler.planning.round.leader import Leader, asking
 
 CAPACITY = NodeCapacity(4000, 8 * GIB)
 DOWN = NodeObservation(NodeCondition.DOWN, 0.0)

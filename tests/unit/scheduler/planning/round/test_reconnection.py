@@ -18,7 +18,7 @@ from dray.model import (
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.reconnection import HOLD_TASKS_MIN
-from tests.builders import (
+from tests.support.builders import (
     CLUSTER_ID,
     EPOCH,
     a_key,

@@ -15,7 +15,7 @@ from dray.model import (
 from dray.scheduler.planning.round.events import run_events
 from dray.scheduler.planning.round.service_events import verdict_events
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdict
-from tests.builders import a_key, a_record, a_service, a_slot, a_snapshot
+from tests.support.builders import a_key, a_record, a_service, a_slot, a_snapshot
 
 JOB = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
 RUN = JobRun("dump", 1)

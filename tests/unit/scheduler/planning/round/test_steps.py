@@ -28,7 +28,7 @@ from dray.scheduler.planning.round.stop_gate import GateDecision
 from dray.scheduler.store.core.keys import volume_key
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from tests.builders import (
+from tests.support.builders import (
     a_key,
     a_node,
     a_record,

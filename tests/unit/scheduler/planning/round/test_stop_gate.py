@@ -31,7 +31,7 @@ from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import RolloutState
-from tests.builders import (
+from tests.support.builders import (
     EPOCH,
     a_container,
     a_key,
@@ -41,7 +41,7 @@ from tests.builders import (
     node_id,
     reserving,
 )
-from tests.unit.scheduler.planning.round.test_plan import ROOM, Leader, asking, stored
+from tests.unit.scheduler.planning.round.leader import ROOM, Leader, asking, stored
 
 ROUNDS = 20
 

@@ -16,7 +16,7 @@ from dray.model import (
 from dray.names import TaskId
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.planning.scaling.replicas import recommend_replicas
-from tests.builders import (
+from tests.support.builders import (
     GIB,
     a_key,
     a_record,

@@ -21,7 +21,7 @@ from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import BackupStatus
 from dray.views import Backup, BackupSelection, RunHistory
-from tests.builders import an_id, node_id
+from tests.support.builders import an_id, node_id
 
 CLUSTER, OTHER = ClusterRecord(an_id(1)), ClusterRecord(an_id(2))
 RESTORED = replace(CLUSTER, generation=2)

@@ -10,9 +10,9 @@ from dray.scheduler.features.risks.core.rehearsal import run_steps
 from dray.scheduler.features.volumes.core.problems import list_backup_symptoms
 from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.views import BackupTargetSpec, RunHistory
-from tests.builders import a_slot, a_task, node_id
-from tests.unit.scheduler.features.risks.test_prediction import Cluster
-from tests.unit.scheduler.features.volumes.test_core import cluster, service
+from tests.support.builders import a_slot, a_task, node_id
+from tests.unit.scheduler.features.risks.cluster import Cluster
+from tests.unit.scheduler.features.volumes.builders import cluster, service
 
 
 @pytest.mark.parametrize("task_count", [0, 1])

@@ -17,9 +17,9 @@ from dray.scheduler.features.volumes.core.backups.volumes import (
 from dray.scheduler.features.volumes.core.moves import check_move
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from tests.builders import a_slot, a_snapshot, a_task, node_id
-from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.commands.test_backup_policies import Shop
+from tests.support.builders import a_slot, a_snapshot, a_task, node_id
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.scheduler.commands.backup_project import Shop
 
 VOLUMES = """
 services:

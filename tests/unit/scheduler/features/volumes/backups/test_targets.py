@@ -33,8 +33,8 @@ from dray.views import (
     SetBackupTargetResponse,
     TransferProgress,
 )
-from tests.builders import a_node, a_snapshot, node_id
-from tests.unit.scheduler.commands.test_ownership import call_as
+from tests.support.builders import a_node, a_snapshot, node_id
+from tests.unit.scheduler.commands.cluster import call_as
 
 URL, OTHER_URL = "s3:https://s3.example.test/a", "s3:https://s3.example.test/b"
 FAR = BackupTargetRecord("far", BackupTargetSpec(URL), b"old", 1, 2.0, RunHistory(3.0))

@@ -15,27 +15,22 @@ from dray.scheduler.planning.replication.groups import lineage_of
 from dray.scheduler.store.core.records import VolumeCopy
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import VolumeTarget
-from tests.builders import a_record, a_slot, a_task
-from tests.unit.dray.compose.test_export import load_project
-from tests.unit.scheduler.commands.test_ownership import call_as
-from tests.unit.scheduler.features.volumes.test_core import NOW_S, cluster
-from tests.unit.scheduler.features.volumes.test_operation_facts import (
-    pause,
-    silence,
-    with_store,
-    with_tasks,
-)
-from tests.unit.scheduler.features.volumes.test_operation_rules import POOLED
-from tests.unit.scheduler.features.volumes.test_protection import (
+from tests.support.builders import a_record, a_slot, a_task
+from tests.unit.dray.compose.loading import load_project
+from tests.unit.scheduler.commands.cluster import call_as
+from tests.unit.scheduler.features.volumes.builders import (
     N1,
     N2,
     N3,
+    NOW_S,
+    cluster,
     lose,
     with_node,
     with_record,
+    with_store,
 )
-from tests.unit.scheduler.features.volumes.test_rival_writers import db
-from tests.unit.scheduler.features.volumes.test_user_writes import add_pins, on, with_pins
+from tests.unit.scheduler.features.volumes.operations import POOLED, pause, silence, with_tasks
+from tests.unit.scheduler.features.volumes.writers import add_pins, db, on, with_pins
 
 FILE = """
 services:

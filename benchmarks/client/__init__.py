@@ -1,0 +1,1 @@
+"""Measures the CLI, the client library and the dashboards."""

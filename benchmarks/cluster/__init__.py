@@ -1,0 +1,1 @@
+"""Measures deployments, updates and failover on clusters of lab hosts."""

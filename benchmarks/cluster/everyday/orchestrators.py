@@ -1,0 +1,363 @@
+"""What runs containers on the hosts: dray, a Docker Swarm, or the engines alone.
+
+Only one of them is there at a time. Each runs the same two services: `web` with many replicas, and
+`one` with one, which says who it is: a new start is somebody else.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Protocol
+
+from benchmarks.cluster import deploy, failover
+from benchmarks.node.containers.daemon import tree
+from tests.e2e import cluster as e2e
+from tests.lab import BUSYBOX, WEB, Host
+from tests.lab.wait import wait_for
+
+__all__ = [
+    "MANAGERS",
+    "REPLICAS",
+    "Cluster",
+    "Dray",
+    "Engines",
+    "Swarm",
+    "Way",
+    "containers",
+]
+
+MANAGERS: Final = 3
+REPLICAS: Final = 20
+LIMIT_S: Final = 120.0
+ENGINE: Final = frozenset({"dockerd", "containerd"})
+ONE: Final = (
+    *("sh", "-c"),
+    "cat /proc/sys/kernel/random/uuid > /www/index.html; httpd -p 80 -h /www; "
+    "trap 'exit 0' TERM; sleep 100000 & wait",
+)
+# It passes at once. At one check a second, the checks alone would saturate two cores.
+HEALTH_CHECK: Final = "    healthcheck: {test: 'true', interval: 3s}\n"
+HEALTH_CHECK_FLAGS: Final = ("--health-cmd", "true", "--health-interval", "3s")
+COMPOSE: Final = f"""
+name: shop
+services:
+  web:
+    image: {WEB.reference}
+    stop_grace_period: 1s
+    deploy:
+      replicas: {REPLICAS}
+      update_config: {{parallelism: 2, order: start-first}}
+      placement: {{preferences: [{{spread: node.hostname}}]}}
+  one:
+    image: {BUSYBOX.reference}
+    command: {json.dumps(ONE)}
+    stop_grace_period: 1s
+"""
+
+Place = tuple[Host, str]
+"""A container: its host, and its id."""
+
+
+class Way(Protocol):
+    """One way to run the services.
+
+    Attributes:
+        hosts: All hosts.
+        one: Name of `one` for its clients.
+    """
+
+    hosts: Sequence[Host]
+    one: str
+
+    def alone(self) -> contextlib.AbstractContextManager[None]:
+        """Run on the hosts, with nothing else beside it."""
+        ...
+
+    def serve(self) -> None:
+        """Start both services, and wait until they run."""
+        ...
+
+    def clear(self) -> None:
+        """Take both services away."""
+        ...
+
+    def label(self, service: str) -> str:
+        """Return the label of a service's containers."""
+        ...
+
+    def deploy(self, replicas: int) -> dict[str, float]:
+        """Start so many replicas of another service, and take them away; see `deploy`."""
+        ...
+
+
+class Cluster(Way, Protocol):
+    """A way that makes one of many hosts.
+
+    Attributes:
+        web: Name of `web` for its clients.
+        tasks: The name that its containers' addresses have.
+    """
+
+    web: str
+    tasks: str
+
+    def replace(self) -> None:
+        """Replace all replicas of `web`, two at a time; returns when the command does."""
+        ...
+
+    def leader(self) -> Host:
+        """Return the host of the leader."""
+        ...
+
+    def revive(self, victim: Host) -> None:
+        """Boot a host, and wait until all is whole."""
+        ...
+
+    def daemons(self, host: Host) -> dict[str, set[int]]:
+        """Return the processes of a host that run while nothing happens; "" are its own."""
+        ...
+
+
+def containers(way: Way, service: str, hosts: Sequence[Host] = ()) -> list[Place]:
+    """Return the running containers of a service; without `hosts`, on all."""
+    return [
+        (host, each["Id"])
+        for host in hosts or way.hosts
+        for each in host.docker.api.containers(filters={"label": way.label(service)}, quiet=True)
+    ]
+
+
+def engine(host: Host) -> set[int]:
+    """Return the processes of a host's engine, without those of containers."""
+    return {pid for pid in host.own_processes() if _told(pid, "comm").strip() in ENGINE}
+
+
+def find_detached_helpers(host: Host) -> set[int]:
+    """Return the DNS server and wireguard-go, which outlive the daemon and are not its children."""
+    return {
+        pid
+        for pid in host.lab.cgroups.processes(host.name, "user")
+        if "dray.node.dns.child" in _told(pid, "cmdline") or "wireguard" in _told(pid, "comm")
+    }
+
+
+def _told(pid: int, file: str) -> str:
+    """Return a file of a process in `/proc`; empty if it has ended since it was listed."""
+    try:
+        return Path(f"/proc/{pid}/{file}").read_text(errors="replace")
+    except (FileNotFoundError, ProcessLookupError):
+        return ""
+
+
+def renew_engines(hosts: Sequence[Host]) -> None:
+    """Start the engines anew: what they did for others is in their memory."""
+
+    def renew(host: Host) -> None:
+        host.stop_engine()
+        host.start_engine()
+
+    with ThreadPoolExecutor(len(hosts)) as pool:
+        list(pool.map(renew, hosts))
+
+
+def wait_whole(way: Way) -> None:
+    """Wait until both services run as they should."""
+    wanted = {"web": REPLICAS, "one": 1}
+    wait_for(
+        lambda: all(len(containers(way, name)) == count for name, count in wanted.items()),
+        "both services run",
+        deadline_s=LIMIT_S,
+        poll_s=0.2,
+    )
+
+
+@dataclass(slots=True)
+class Dray:
+    """A cluster that `dray init` and `dray join` made; its daemons do not run yet."""
+
+    cluster: e2e.Cluster
+    hosts: Sequence[Host]
+    is_encrypted: bool = False
+    web: str = "web.shop.dray.internal"
+    tasks: str = "tasks.web.shop.dray.internal"
+    one: str = "one.shop.dray.internal"
+    has_health_check: bool = False
+
+    @contextlib.contextmanager
+    def alone(self) -> Iterator[None]:
+        """Run etcd and all daemons."""
+        renew_engines(self.hosts)
+        managers = self.hosts[:MANAGERS]
+        with self.cluster.etcd, e2e.running(self.cluster, managers, self.hosts):
+            if self.cluster.json("network", "status")["encrypted"] != self.is_encrypted:
+                flags = () if self.is_encrypted else ("--off",)
+                self.cluster.dray("network", "encrypt", *flags, limit_s=LIMIT_S)
+            yield
+
+    def serve(self) -> None:
+        """Bring the project up."""
+        text = COMPOSE.replace("  web:\n", "  web:\n" + HEALTH_CHECK * self.has_health_check)
+        self.cluster.up(text, "--timeout", f"{LIMIT_S:g}s", limit_s=LIMIT_S)
+
+    def clear(self) -> None:
+        """Take the project down."""
+        self.cluster.dray("down", "-p", "shop", limit_s=LIMIT_S)
+
+    def label(self, service: str) -> str:
+        """Return the label that the node sets."""
+        return f"dray.service={service}"
+
+    def deploy(self, replicas: int) -> dict[str, float]:
+        """Start replicas by `dray up`."""
+        return deploy.by_dray(self.cluster, replicas)
+
+    def replace(self) -> None:
+        """Restart the service."""
+        self.cluster.dray(
+            *("restart", "-p", "shop", "web", "--timeout", f"{LIMIT_S:g}s"), limit_s=LIMIT_S
+        )
+
+    def leader(self) -> Host:
+        """Return the host with the leading scheduler, after etcd's leader has moved there, too."""
+        return failover.leaders_host(self.cluster, REPLICAS)
+
+    def revive(self, victim: Host) -> None:
+        """Boot a host, and start its daemons."""
+        failover.bring_back(self.cluster, victim, REPLICAS)
+
+    def daemons(self, host: Host) -> dict[str, set[int]]:
+        """Return the node daemon and the scheduler; beside them etcd and the engine."""
+        daemons = (self.cluster.nodes, self.cluster.schedulers)
+        own = [each[host.index].pid for each in daemons if host.index in each]
+        stores = [each.process for each in self.cluster.etcd.members if each.host is host]
+        return {
+            "": {pid for each in own for pid in tree(each)} | find_detached_helpers(host),
+            "etcd": {each.pid for each in stores if each is not None},
+            "engine": engine(host),
+        }
+
+
+@dataclass(slots=True)
+class Swarm:
+    """A Docker Swarm. Its services answer with their containers' addresses: VIPs need IP_VS."""
+
+    hosts: Sequence[Host]
+    web: str = "web"
+    tasks: str = "web"
+    one: str = "one"
+    has_health_check: bool = False
+
+    @contextlib.contextmanager
+    def alone(self) -> Iterator[None]:
+        """Make a Swarm, and dissolve it."""
+        renew_engines(self.hosts)
+        deploy.form_swarm(self.hosts)
+        try:
+            yield
+        finally:
+            for host in reversed(self.hosts):
+                # `docker.swarm` would ask for the Swarm first, which has lost its majority.
+                host.docker.api.leave_swarm(force=True)
+
+    def serve(self) -> None:
+        """Create both services."""
+        flags = HEALTH_CHECK_FLAGS if self.has_health_check else ()
+        self._create("web", *flags, WEB.reference, replicas=REPLICAS)
+        self._create("one", BUSYBOX.reference, *ONE, replicas=1)
+        wait_whole(self)
+
+    def _create(self, name: str, *command: str, replicas: int) -> None:
+        deploy.docker(
+            self._manager,
+            *("service", "create", "--detach", "--no-resolve-image", "--name", name),
+            *("--replicas", str(replicas), "--endpoint-mode", "dnsrr", "--network", deploy.OVERLAY),
+            *("--update-parallelism", "2", "--update-order", "start-first"),
+            *("--stop-grace-period", "1s", *command),
+        )
+
+    @property
+    def _manager(self) -> Host:
+        """A manager that has power."""
+        return next(host for host in self.hosts if host.is_on())
+
+    def clear(self) -> None:
+        """Remove both services."""
+        deploy.docker(self._manager, "service", "rm", "web", "one")
+        wait_for(
+            lambda: not containers(self, "web") and not containers(self, "one"),
+            "the services have gone",
+            deadline_s=LIMIT_S,
+        )
+
+    def label(self, service: str) -> str:
+        """Return the label that the Swarm sets."""
+        return f"com.docker.swarm.service.name={service}"
+
+    def deploy(self, replicas: int) -> dict[str, float]:
+        """Start replicas on an overlay network."""
+        return deploy.by_swarm(self.hosts, replicas, "--network", deploy.OVERLAY)
+
+    def replace(self) -> None:
+        """Update the service without a change."""
+        deploy.docker(self._manager, "service", "update", "--force", "--quiet", "web")
+
+    def leader(self) -> Host:
+        """Return the host of the leading manager."""
+        nodes = self._manager.docker.nodes.list()
+        leading = next(
+            node.attrs["Description"]["Hostname"]
+            for node in nodes
+            if node.attrs.get("ManagerStatus", {}).get("Leader")
+        )
+        return next(host for host in self.hosts if host.name == leading)
+
+    def revive(self, victim: Host) -> None:
+        """Boot a host, whose engine finds its Swarm."""
+        victim.boot()
+        deploy.wait_swarm(self.hosts)
+        wait_whole(self)
+
+    def daemons(self, host: Host) -> dict[str, set[int]]:
+        """Return the engine, which is the Swarm."""
+        return {"": engine(host)}
+
+
+@dataclass(slots=True)
+class Engines:
+    """The engines alone, for what they can do by themselves."""
+
+    hosts: Sequence[Host]
+    one: str = "one"
+
+    @contextlib.contextmanager
+    def alone(self) -> Iterator[None]:
+        """Run nothing else."""
+        renew_engines(self.hosts)
+        yield
+
+    def serve(self) -> None:
+        """Run a container of each service on the first engine."""
+        commands = {"web": [WEB.reference], "one": [BUSYBOX.reference, *ONE]}
+        for name, command in commands.items():
+            deploy.docker(
+                self.hosts[0],
+                *("run", "-d", "--restart", "always", "--name", name, "--network", deploy.BRIDGE),
+                *("--label", self.label(name), *command),
+            )
+
+    def clear(self) -> None:
+        """Remove both containers."""
+        deploy.docker(self.hosts[0], "rm", "--force", "web", "one")
+
+    def label(self, service: str) -> str:
+        """Return the label that `serve` sets."""
+        return f"everyday={service}"
+
+    def deploy(self, replicas: int) -> dict[str, float]:
+        """Start containers by `docker run`, eight at a time."""
+        return deploy.by_floor(self.hosts, replicas, "--network", deploy.BRIDGE)

@@ -1,0 +1,1 @@
+"""Runs existing stacks, applications and Swarm tools against dray."""

@@ -1,0 +1,1 @@
+"""Benchmarks of a node beside `docker run`; see `__main__`."""

@@ -1,0 +1,1 @@
+"""Measures planning, placement, the store and leader election."""

@@ -1,0 +1,135 @@
+"""Times planning rounds at 500 nodes, beside those of another checkout.
+
+    python -m benchmarks.scheduler.placement.round_time [OTHER_CHECKOUT]
+
+1,000 services have 10,000 tasks. The other checkout needs its `.venv`; the two take turns.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import subprocess
+import sys
+import time
+from dataclasses import replace
+from pathlib import Path
+from statistics import median
+
+from dray.model import (
+    AttemptReport,
+    AttemptState,
+    NodeCapacity,
+    NodeCondition,
+    ResourceReservations,
+)
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, PlanScope, TaskIndex
+from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
+from dray.scheduler.planning.round.plan import plan_round
+from dray.scheduler.planning.round.transactions import step_batches
+from tests.support.builders import (
+    EPOCH,
+    CountingIds,
+    a_record,
+    a_service,
+    a_slot,
+    a_snapshot,
+    a_task,
+    an_info,
+    node_id,
+)
+
+NODE_COUNT, SERVICE_COUNT, TURNS, MIB = 500, 1_000, 5, 1024**2
+
+
+def build_cluster(reserved):
+    """Return a running cluster, in which a project's worth of services has no tasks yet."""
+    specs = [
+        a_service(f"s{n}", replicas=(1, 19)[n % 2], reservations=reserved)
+        for n in range(SERVICE_COUNT + 10)
+    ]
+    slots = [
+        replace(a_slot(n + 1), service=spec.name)
+        for spec in specs[:SERVICE_COUNT]
+        for n in range(spec.mode.replicas)
+    ]
+    tasks = [a_task(10**6 + n, slot) for n, slot in enumerate(slots)]
+    snapshot = a_snapshot(
+        list(map(a_record, specs)), {n + 1: tasks[n::NODE_COUNT] for n in range(NODE_COUNT)}
+    )
+    if hasattr(snapshot, "usage"):  # the other checkout may be older
+        from dray.scheduler.store.core.usage_records import DailyPeak, UsageRecord
+
+        keys = enumerate(list(snapshot.services)[:SERVICE_COUNT])
+        usage = {
+            key: UsageRecord((DailyPeak(0, 50, 50 * MIB + n * 200_000),) * 8, 60) for n, key in keys
+        }
+        snapshot = replace(snapshot, usage=usage)
+    capacity = NodeCapacity(16_000, 32_768 * MIB)
+    infos = (replace(an_info(n + 1), capacity=capacity) for n in range(NODE_COUNT))
+    nodes = {info.node_id: NodeObservation(NodeCondition.READY, 0, info) for info in infos}
+    attempts = {t.task_id: AttemptReport(t.task_id, 1, AttemptState.RUNNING) for t in tasks}
+    return snapshot, ObservedState(nodes, attempts)
+
+
+def time_round(snapshot, observed, services, before=None):
+    """Return a round's CPU time in ms; without the reports from before, it is a leader's first."""
+    columns, scope = ClusterViewBuilder(), PlanScope(TaskIndex(snapshot), frozenset(services))
+    if before:
+        columns.current_view(snapshot, before)
+    gc.collect()
+    start_s = time.process_time()
+    planned = plan_round(
+        snapshot, observed, columns, epoch=EPOCH, now_unix_s=1_000, ids=CountingIds(), scope=scope
+    )
+    assert list(step_batches(snapshot, planned.steps, EPOCH))
+    return 1000 * (time.process_time() - start_s)
+
+
+def measure():
+    """Return the time of each kind of round."""
+    gc.disable()
+    times = {}
+    for name, reserved in (
+        ("unreserved", None),
+        ("reserved", ResourceReservations(100, 300 * MIB)),
+    ):
+        snapshot, observed = build_cluster(reserved)
+        down = replace(observed.nodes[node_id(1)], condition=NodeCondition.DOWN)
+        lost = replace(observed, nodes={**observed.nodes, node_id(1): down})
+        affected = [task.slot.service_key for task in snapshot.assignments[node_id(1)].tasks]
+        keys = list(snapshot.services)
+        time_round(snapshot, observed, keys[-1:])  # imports numpy
+        rounds = {
+            "deploy all": (replace(snapshot, assignments={}), observed, keys, observed),
+            "deploy a project": (snapshot, observed, keys[-10:], observed),
+            "failover": (snapshot, lost, affected, observed),
+            "new leader": (snapshot, lost, keys),
+        }
+        times |= {f"{kind}, {name}": time_round(*inputs) for kind, inputs in rounds.items()}
+    return times
+
+
+def run_in(checkout):
+    """Run this file with a checkout's code."""
+    command = [checkout / ".venv/bin/python", "-P", Path(__file__).resolve()]
+    environment = {**os.environ, "PYTHONPATH": str(checkout)}
+    return json.loads(
+        subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout
+    )
+
+
+def main():
+    """Print the times, or their medians and ratios."""
+    if len(sys.argv) == 1:
+        print(json.dumps(measure()))
+        return
+    turns = [(run_in(Path.cwd()), run_in(Path(sys.argv[1]).resolve())) for _ in range(TURNS)]
+    for name in turns[0][0]:
+        own, other = (median(turn[side][name] for turn in turns) for side in (0, 1))
+        print(f"{name:30} {own:8.1f} ms {other:8.1f} ms {own / other:5.2f} x")
+
+
+if __name__ == "__main__":
+    main()

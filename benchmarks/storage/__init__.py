@@ -1,0 +1,1 @@
+"""Measures volume replication, backups and image distribution."""

@@ -1,0 +1,1 @@
+"""Provides what every command needs: settings, shared flags, a connection and output."""

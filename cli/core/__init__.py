@@ -1,0 +1,1 @@
+"""Holds the pure logic that views, workflows and dashboards share."""

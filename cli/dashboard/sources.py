@@ -1,0 +1,358 @@
+"""Loads the TUI pages whose content is fetched on demand: events, logs, history and others."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from dray.cli.base.arguments import parse_past_time
+from dray.cli.core.storage import group_images_by_tag, list_node_volumes
+from dray.cli.dashboard.core.graphs import GraphPage
+from dray.cli.dashboard.core.lists import (
+    ListRow,
+    image_entries,
+    secrets_table,
+    task_matches_page,
+    volume_entries,
+)
+from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.dashboard.core.pages import ListPage, Page, TextLine, TextPage
+from dray.cli.dashboard.core.spans import Tone
+from dray.cli.views.changes import DiffView
+from dray.cli.views.details import ExplainView
+from dray.cli.views.ingress import IngressView
+from dray.cli.views.lists import HistoryView
+from dray.cli.views.log_lines import LogLineDecoder
+from dray.cli.views.tables import Table
+from dray.cli.views.text import format_timestamp
+from dray.cli.workflows.logs.stream import stream_logs_with_resume
+from dray.cli.workflows.storage.inventory import StorageInventory, fetch_inventory
+from dray.clock import Clock
+from dray.errors import (
+    DeadlineExceeded,
+    DrayError,
+    InvalidRequest,
+    NotFound,
+    Unavailable,
+    Unimplemented,
+)
+from dray.model import Event, ProjectSpec, ServiceKey
+from dray.views import LogQuery, UsageHistory, UsageQuery, WatchKind
+
+if TYPE_CHECKING:
+    from dray.cli.dashboard.core.cluster import ClusterState
+    from dray.client import Client
+
+
+EVENTS_MAX: Final = 2_000  # the newest
+PROBLEMS_REFRESH_INTERVAL_S: Final = 3.0
+JOBS_REFRESH_INTERVAL_S: Final = 3.0
+ROUTES_REFRESH_INTERVAL_S: Final = 5.0
+STORAGE_REFRESH_INTERVAL_S: Final = 15.0  # each refresh queries every node
+GRAPHS_REFRESH_INTERVAL_S: Final = 10.0
+CONCURRENT_REQUESTS_MAX: Final = 16  # projects or nodes
+EXTRA_NODES_QUERIED_MAX: Final = 32  # other nodes queried, which may have run it earlier
+INITIAL_LOG_LINES: Final = 200  # of each task
+LOG_LINES_ON_EXPLAIN_PAGE: Final = 20
+LOG_LINES_IN_DETAILS: Final = 5
+
+
+class PageDataSources(NamedTuple):
+    """Where pages get their content from: the cluster, what is known of it, and the wall clock."""
+
+    client: Client
+    cluster: ClusterState
+    clock: Clock
+
+
+async def load_page(page: Page, sources: PageDataSources, changed: Callable[[], None]) -> None:
+    """Load a page's content, and keep updating it if it can change.
+
+    Args:
+        sources: Where it gets that from.
+        changed: Called when the page has something new.
+
+    Raises:
+        DrayError: It was refused, or the cluster is away.
+    """
+    location, client = page.location, sources.client
+    if isinstance(page, TextPage):
+        if location.kind is PageKind.LOGS:
+            page.clear()
+            await _follow_logs(page, client, changed)
+        elif location.kind is PageKind.EXPLAIN:
+            page.clear()
+            reply = await client.explain_service(
+                location.project, location.service, LOG_LINES_ON_EXPLAIN_PAGE
+            )
+            page.append_lines(TextLine(line) for line in ExplainView(reply).lines())
+    elif isinstance(page, GraphPage):
+        await _reload_periodically(
+            lambda: load_graphs(page, sources), page, changed, GRAPHS_REFRESH_INTERVAL_S
+        )
+    elif isinstance(page, ListPage):
+        if location.kind is PageKind.EVENTS:
+            await _follow_events(page, client, changed)
+        elif (source := _LOADER_AND_INTERVAL_BY_PAGE.get(location.kind)) is not None:
+            load, interval_s = source
+            await _reload_periodically(lambda: load(page, sources), page, changed, interval_s)
+        elif location.kind is PageKind.VOLUMES:
+            await _follow_volumes(page, client, changed)
+        elif (table := await load_table(location, sources)) is not None:
+            page.set_table(table, keys=[row[0] for row in table.rows])
+    changed()
+
+
+async def fetch_explanation(service: ServiceKey, client: Client) -> tuple[str, ...]:
+    """Return the explanation of an unhealthy service, without what its row already shows.
+
+    Raises:
+        DrayError: The cluster did not say.
+    """
+    reply = await client.explain_service(service.project, service.service, LOG_LINES_IN_DETAILS)
+    return tuple(
+        line for line in ExplainView(reply).lines()[1:] if not line.startswith("published ")
+    )
+
+
+async def load_table(location: PageLocation, sources: PageDataSources) -> Table | None:
+    """Return the table of a page that is as a command would print it; None: it is none."""
+    project, service, client = location.project, location.service, sources.client
+    match location.kind:
+        case PageKind.HISTORY:
+            listed, running, current = await asyncio.gather(
+                client.list_revisions(project, service),
+                client.list_tasks(project, [service]),
+                client.get_service(project, service),
+            )
+            rollout = current.service.rollout if current.service else None
+            return HistoryView(
+                listed.revisions, sources.clock.unix_s(), running.tasks, rollout
+            ).table()
+        case PageKind.DIFF:
+            reply = await client.diff_revisions(project, service, to_revision=location.revision)
+            return DiffView(reply.from_revision, reply.to_revision, reply.changes).table()
+        case _:
+            return None
+
+
+async def _follow_events(page: ListPage, client: Client, changed: Callable[[], None]) -> None:
+    location = page.location
+    events: deque[Event] = deque(maxlen=EVENTS_MAX)
+    async for reply in client.watch([WatchKind.EVENT], location.project, is_patient=True):
+        if reply.is_reset:
+            events.clear()
+        received = [change.event for change in reply.changes if change.event is not None]
+        events.extend(event for event in received if _event_matches_page(event, location))
+        if received or reply.is_complete:
+            page.set_entries(
+                [ListRow(str(event.sequence), event.subject, event) for event in events]
+            )
+            changed()
+
+
+async def _reload_periodically(
+    load: Callable[[], Awaitable[str]], page: Page, changed: Callable[[], None], interval_s: float
+) -> None:
+    """Reload a page periodically.
+
+    Args:
+        load: Loads it, and returns a notice about the content; empty for none.
+        page: Keeps its content, with a notice, while the cluster is unreachable.
+        changed: Called after each attempt.
+    """
+    while True:
+        try:
+            page.notice, page.load_error = await load(), ""
+        except DrayError as error:
+            if not error.retryable:
+                raise
+            if page.is_loading:
+                page.load_error = str(error)
+            else:
+                page.notice = str(error)
+        changed()
+        await asyncio.sleep(interval_s)
+
+
+async def _load_problems(page: ListPage, sources: PageDataSources) -> str:
+    reply = await sources.client.list_problems(page.location.project)
+    if not reply.header.is_observed:
+        raise Unavailable("the problems are unknown: there is no leader", hint="see `dray status`")
+    page.set_entries(
+        [ListRow(f"{item.kind} {item.subject}", item.subject, item) for item in reply.problems]
+    )
+    return ""
+
+
+async def _load_jobs(page: ListPage, sources: PageDataSources) -> str:
+    jobs = (await sources.client.list_jobs(page.location.project)).jobs
+    names = [f"{job.project}/{job.service}" for job in jobs]
+    page.set_entries([ListRow(name, name, job) for name, job in zip(names, jobs, strict=True)])
+    return ""
+
+
+async def _load_images(page: ListPage, sources: PageDataSources) -> str:
+    inventory = await fetch_inventory(sources.client)
+    services = sources.cluster.displayed.services.items()
+    wanted = {key: service.record.local_image_names for key, service in services}
+    if inventory.storage_by_node or page.is_loading:  # else it keeps what it has
+        page.set_entries(image_entries(group_images_by_tag(inventory.storage_by_node, wanted)))
+    return "; ".join(inventory.skipped_node_messages)
+
+
+async def _follow_volumes(page: ListPage, client: Client, changed: Callable[[], None]) -> None:
+    """List volumes; how large they are is asked once, because engines read all files for that."""
+    sizes: dict[tuple[str, str], int] = {}
+    is_sized = False
+
+    def show(found: StorageInventory) -> None:
+        if not found.storage_by_node and not page.is_loading:
+            return  # it keeps what it has
+        placed = []
+        for listed in list_node_volumes(found.storage_by_node, page.location.project):
+            key, size = (listed.node, listed.volume.name), listed.volume.size_bytes
+            if size is not None:
+                sizes[key] = size
+            volume = replace(listed.volume, size_bytes=sizes.get(key))
+            placed.append(replace(listed, volume=volume))
+        page.set_entries(volume_entries(placed))
+        changed()
+
+    async def load() -> str:
+        nonlocal is_sized
+        if page.is_loading:
+            show(await fetch_inventory(client))
+        inventory = await fetch_inventory(client, with_sizes=not is_sized)
+        is_sized = True
+        show(inventory)
+        return "; ".join(inventory.skipped_node_messages)
+
+    await _reload_periodically(load, page, changed, STORAGE_REFRESH_INTERVAL_S)
+
+
+async def load_graphs(page: GraphPage, sources: PageDataSources) -> str:
+    """Ask nodes for the last hour: the one that the page is about, or those that may have run it.
+
+    Those that run it now come first; of a large cluster not all of the others are asked.
+    """
+    location, semaphore = page.location, asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+    query = UsageQuery(location.project, location.service)
+    current_nodes = {
+        task.node_name
+        for task in sources.cluster.displayed.tasks.values()
+        if task_matches_page(task, location)
+    }
+    others = sorted(
+        {node.record.name for node in sources.cluster.displayed.nodes.values()} - current_nodes
+    )
+    names = (
+        [location.node]
+        if location.node
+        else [*sorted(current_nodes - {""}), *others[:EXTRA_NODES_QUERIED_MAX]]
+    )
+    histories: dict[str, UsageHistory] = {}
+    missing: list[str] = []
+
+    async def ask(name: str) -> None:
+        async with semaphore:
+            try:
+                histories[name] = (await sources.client.get_usage_history(name, query)).history
+            except Unimplemented:
+                missing.append(f"{name} runs an older version")
+            except (Unavailable, DeadlineExceeded):
+                missing.append(f"{name} does not respond")
+            except DrayError as error:
+                missing.append(error.message)
+
+    await asyncio.gather(*map(ask, names))
+    page.set_usage_histories(histories)
+    return f"incomplete: {'; '.join(sorted(missing))}" if missing else ""
+
+
+async def _load_routes(page: ListPage, sources: PageDataSources) -> str:
+    reply, project = await sources.client.get_ingress(), page.location.project
+    routes = tuple(route for route in reply.routes if project in ("", route.service.project))
+    table = IngressView(replace(reply, routes=routes), sources.clock.unix_s()).table()
+    page.set_table(table, keys=[row[0] for row in table.rows])
+    return "" if reply.is_enabled else "ingress is not enabled: run `dray ingress enable`"
+
+
+async def _load_secrets(page: ListPage, sources: PageDataSources) -> str:
+    """List the secrets and configs of a project, or of all."""
+    semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+
+    async def spec_of(name: str) -> ProjectSpec | None:
+        async with semaphore:
+            try:
+                return (await sources.client.get_project(name, with_environment=False)).spec
+            except NotFound:  # it was removed meanwhile
+                return None
+
+    project = page.location.project
+    names = [project] if project else sorted(sources.cluster.displayed.projects)
+    specs = await asyncio.gather(*map(spec_of, names))
+    table = secrets_table([spec for spec in specs if spec is not None])
+    page.set_table(table, keys=[" ".join(row[:2]) for row in table.rows])
+    return ""
+
+
+_LOADER_AND_INTERVAL_BY_PAGE: Final = {
+    PageKind.PROBLEMS: (_load_problems, PROBLEMS_REFRESH_INTERVAL_S),
+    PageKind.JOBS: (_load_jobs, JOBS_REFRESH_INTERVAL_S),
+    PageKind.IMAGES: (_load_images, STORAGE_REFRESH_INTERVAL_S),
+    PageKind.ROUTES: (_load_routes, ROUTES_REFRESH_INTERVAL_S),
+    PageKind.SECRETS: (_load_secrets, STORAGE_REFRESH_INTERVAL_S),
+}
+"""The loader and the refresh interval for each page kind."""
+
+
+def _event_matches_page(event: Event, location: PageLocation) -> bool:
+    """Return whether an event is of the node or services of a page."""
+    if location.node:
+        return event.subject == f"node {location.node}"
+    names = [f"{location.project}/{name}" for name in location.services]
+    return not names or any(
+        event.subject == name or event.subject.startswith(f"{name}.") for name in names
+    )
+
+
+async def _follow_logs(page: TextPage, client: Client, changed: Callable[[], None]) -> None:
+    location = page.location
+    query = LogQuery(
+        location.project,
+        location.services,
+        location.slots,
+        tail=None if page.log_start_text else INITIAL_LOG_LINES,
+        since_unix_s=_parse_since(page.log_start_text),
+        follow=not location.is_previous,
+        previous=location.is_previous,
+    )
+    decoder = LogLineDecoder()
+    page.is_loading = False  # nothing may ever be written
+    async for reply in stream_logs_with_resume(query, client.stream_logs):
+        texts = []
+        for line in reply.lines:
+            body = decoder.decode(line)
+            slot = line.slot
+            head = f"{slot.service}.{slot.slot}" if slot else line.task_id[:8]
+            texts.append(TextLine(body, head, format_timestamp(line.unix_ns / 1e9)[11:-1]))
+        texts += [TextLine(notice.message, tone=Tone.DIM) for notice in reply.notices]
+        page.append_lines(texts)
+        changed()
+
+
+def _parse_since(since: str) -> float | None:
+    """Return the time that was typed; None: nothing was.
+
+    Raises:
+        InvalidRequest: It is no time.
+    """
+    try:
+        return parse_past_time(since) if since else None
+    except argparse.ArgumentTypeError as error:
+        raise InvalidRequest(str(error)) from error

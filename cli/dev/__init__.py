@@ -1,5 +1,0 @@
-"""Runs a single-node development cluster: etcd, a scheduler and a node as child processes."""
-
-from dray.cli.dev.cluster import DevCluster, DevSettings
-
-__all__ = ["DevCluster", "DevSettings"]

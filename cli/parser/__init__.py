@@ -1,0 +1,1 @@
+"""Builds the argument parser from the command tree, and completes and corrects command lines."""

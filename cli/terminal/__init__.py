@@ -1,0 +1,1 @@
+"""Interacts with the terminal: progress, prompts, and attachment to a container."""

@@ -1,0 +1,1 @@
+"""Implements what the commands do, with one package for each subject."""

@@ -1,0 +1,68 @@
+"""Compares a deployed project with its Compose file, for `down`, `stop`, `start` and `restart`.
+
+These commands need no file, and act on the whole deployed project. `docker compose` leaves out the
+services that the file and its active profiles do not have, so those are named.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterable
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from dray.errors import DrayError
+
+if TYPE_CHECKING:
+    from dray.cli.base.context import Context
+    from dray.compose import Loaded
+    from dray.model import ServiceSpec
+
+NAMES_SHOWN_MAX: Final = 10
+
+
+def load_local_project(args: argparse.Namespace, context: Context, project: str) -> Loaded | None:
+    """Return the project's file without secrets; None: the command uses none, or it is invalid.
+
+    As in `docker compose`, `-p` without `-f` means the deployed project alone.
+    """
+    if not args.files and (args.project_name or any("/" in name for name in args.services)):
+        return None
+    from dray.access.secret_sources import SecretSources
+    from dray.cli.base.arguments import select_files
+    from dray.compose import Rejected, load
+    from dray.compose.types import SecretScope
+    from dray.deploy.files import build_load_request
+    from dray.files import DiskFiles
+
+    environment, files = dict(context.settings.environment), DiskFiles()
+    sources = SecretSources.for_inspection(environment)
+    selection = select_files(argparse.Namespace(**vars(args), allow_ignored=True))
+    try:
+        request = build_load_request(selection, environment, str(Path.cwd()), files, sources)
+    except DrayError:
+        return None
+    if any(Path(path).is_fifo() for path in (*request.files, *(request.env_files or ()))):
+        return None  # it may have been read for the project's name
+    loaded = load(replace(request, secret_scope=SecretScope.INTERPOLATION), files, sources)
+    return None if isinstance(loaded, Rejected) or loaded.project.name != project else loaded
+
+
+def list_unselected(local: Loaded | None, deployed: Iterable[ServiceSpec]) -> list[ServiceSpec]:
+    """Return the deployed services that are orphans, or in no active profile."""
+    if local is None:
+        return []
+    selected = {service.name for service in local.project.services}
+    return [spec for spec in deployed if spec.name not in selected and spec.dray.run is None]
+
+
+def warn_about_unselected(context: Context, verb: str, unselected: Iterable[ServiceSpec]) -> None:
+    """Name the services that `docker compose` would have left alone."""
+    from dray.views.text import join_truncated
+
+    if names := sorted(spec.name for spec in unselected):
+        context.warn(
+            f"warning: unlike in docker compose, {verb} includes orphans and services of inactive "
+            f"profiles: {join_truncated(names, NAMES_SHOWN_MAX)}; name services to limit it"
+        )

@@ -1,0 +1,1 @@
+"""Collects the cluster's problems and its support bundle."""

@@ -1,0 +1,1 @@
+"""Connects the Docker API server to the cluster."""

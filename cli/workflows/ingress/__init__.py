@@ -1,0 +1,1 @@
+"""Enables ingress, probes its ports and renews its certificates."""

@@ -1,0 +1,1 @@
+"""Follows the logs of services and the output of jobs."""

@@ -1,0 +1,1 @@
+"""Taints nodes and removes them from the cluster."""

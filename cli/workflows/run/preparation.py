@@ -1,0 +1,184 @@
+"""Finds the service that `dray run` means, in Compose files or in the cluster."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import TYPE_CHECKING
+
+from dray.cli.base.arguments import select_files
+from dray.cli.base.context import Context
+from dray.cli.base.targets import parse_target
+from dray.convert.wire import ATTACH_WIRE_MINOR
+from dray.errors import InvalidCompose, NotFound, Unimplemented, UsageError
+from dray.model import DependencyCondition, NodeCondition, ProjectSource, ServiceSpec
+from dray.views import ChangeKind
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.deploy.run_deployment import RunDeployment
+
+
+@dataclass(frozen=True, slots=True)
+class AwaitedDependency:
+    """A condition that a revision of a service has to meet before the run starts."""
+
+    service: str
+    condition: DependencyCondition
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class PreparedRun:
+    """A service that is ready to be run.
+
+    Attributes:
+        can_attach: No part of the cluster is too old for that.
+        is_from_files: Otherwise `spec` is the deployed service.
+        dependencies: The required ones, also indirect ones.
+        is_tied_here: It mounts a path of this host, and can run on no other node.
+    """
+
+    project: str
+    spec: ServiceSpec
+    can_attach: bool = True
+    is_from_files: bool = False
+    dependencies: tuple[AwaitedDependency, ...] = ()
+    is_tied_here: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class _Deployed:
+    is_upgraded: bool
+    service: ServiceSpec | None = None
+    source: ProjectSource | None = None
+
+
+def prepare_run(args: argparse.Namespace, context: Context) -> PreparedRun:
+    """Return the service to run; with Compose files, deploy its dependencies first."""
+    needs_files = bool(args.volumes or args.publish or args.cap_add or args.cap_drop)
+    needs_files |= args.build or args.remove_orphans or args.pull != "policy"
+    deployment, problem = None, None
+    if "/" not in args.target or needs_files:
+        try:
+            deployment = _load_files(args, context)
+        except UsageError as error:
+            if needs_files or not error.message.startswith("there is no "):  # file, or service
+                raise
+            problem = error
+        except InvalidCompose as error:  # with -p alone, the file may be another project's
+            if needs_files or args.files or not args.project_name:
+                raise
+            context.warn(f"warning: {error.message}; the service runs as deployed")
+    name = args.target.rpartition("/")[2]
+    if deployment is None:
+        project = parse_target(args.target, args, context, has_slot=False).project
+    else:
+        project = deployment.loaded.project.name
+    deployed = context.call(partial(_fetch_deployed, project=project, name=name))
+    if not deployed.is_upgraded:
+        _check_older_cluster(args, context, needs_files=needs_files, has_files=bool(deployment))
+    elif deployment is not None:
+        difference = deployment.compare_source(deployed.source)
+        is_chosen = needs_files or args.files or args.env_files or deployed.service is None
+        if difference:
+            effect = "running dependencies stay" if is_chosen else f"{name} runs"
+            context.warn(f"warning: {difference}; {effect} as deployed")
+        if is_chosen or not difference:
+            return _deploy_dependencies(args, context, deployment, may_update=not difference)
+    if deployed.service is None:
+        cause = f"; {problem.message}" if problem else ""
+        raise NotFound(f"{project}/{name} is not deployed{cause}", hint="see `dray ps`")
+    return PreparedRun(project, deployed.service, deployed.is_upgraded)
+
+
+def _check_older_cluster(
+    args: argparse.Namespace, context: Context, *, needs_files: bool, has_files: bool
+) -> None:
+    text = "a node or a scheduler is of an older release"
+    if needs_files or args.labels or args.service_ports or args.use_aliases:
+        raise Unimplemented(f"{text}, which lacks these flags", hint="see `dray cluster upgrade`")
+    if has_files:
+        context.warn(f"warning: {text}, so the service runs as deployed")
+
+
+def _load_files(args: argparse.Namespace, context: Context) -> RunDeployment:
+    from dray.deploy.options import DeployOptions
+    from dray.deploy.run_deployment import RunDeployment
+
+    project, _, name = args.target.rpartition("/")
+    selection = replace(select_files(args), project_name=project or args.project_name)
+    pull = args.pull if args.pull in ("always", "missing") else ""
+    options = DeployOptions(
+        services=(name,),
+        no_deps=args.no_deps,
+        build=args.build,
+        pull=pull,
+        quiet_build=args.quiet_build or args.quiet,
+    )
+    try:
+        return RunDeployment(selection, options, dict(context.settings.environment), context)
+    except InvalidCompose as error:
+        error.hint = f"`dray run PROJECT/{name}` runs the deployed service without reading files"
+        raise
+
+
+async def _fetch_deployed(client: Client, project: str, name: str) -> _Deployed:
+    nodes = (await client.list_nodes()).nodes
+    minors = [n.info.wire_minor for n in nodes if n.info and n.condition is NodeCondition.READY]
+    minors.append((await client.get_cluster_info()).wire_minor)
+    is_upgraded = all(minor >= ATTACH_WIRE_MINOR for minor in minors if minor)  # 0: not known
+    with contextlib.suppress(NotFound):
+        response = await client.get_project(project, with_environment=False)
+        if response.spec and response.project and not response.project.is_removing:
+            service = next((spec for spec in response.spec.services if spec.name == name), None)
+            return _Deployed(is_upgraded, service, response.project.source)
+    return _Deployed(is_upgraded)
+
+
+def _deploy_dependencies(
+    args: argparse.Namespace, context: Context, deployment: RunDeployment, *, may_update: bool
+) -> PreparedRun:
+    from dray.compose.variables import is_enabled
+    from dray.deploy.run_overrides import RunOverrides
+
+    lists = (args.volumes, args.publish, args.cap_add, args.cap_drop)
+    is_tied_here = False
+    if any(lists) or args.pull == "never":
+        overrides = RunOverrides(*lists, never_pulls=args.pull == "never")
+        is_tied_here = context.call(partial(deployment.override, overrides=overrides))
+    context.call(deployment.prepare)
+    deployment.build_images()
+    is_silent = is_enabled(deployment.loaded.compose_variables, "COMPOSE_IGNORE_ORPHANS")
+    if (
+        may_update
+        and not (args.remove_orphans or is_silent)
+        and (orphans := deployment.list_orphans())
+    ):
+        context.warn(
+            f"warning: the file does not have {', '.join(orphans)}; "
+            "remove such orphans with --remove-orphans"
+        )
+    spec, changes = context.call(
+        partial(
+            deployment.apply_dependencies, may_update=may_update, remove_orphans=args.remove_orphans
+        )
+    )
+    for change in changes:
+        if change.kind not in (ChangeKind.UNCHANGED, ChangeKind.KEPT) and not args.quiet:
+            context.warn(f"{change.service}: {change.kind.name.lower()}")
+    project = deployment.loaded.project
+    if len(project.services) > 1 and not args.quiet:
+        context.call(partial(deployment.note_exited_containers, changes=changes))
+    revisions = {change.service: change.revision for change in changes}
+    required = tuple(
+        AwaitedDependency(dependency.service, dependency.condition, revisions[dependency.service])
+        for service in project.services
+        for dependency in service.depends_on
+        if dependency.required and dependency.service in revisions
+    )
+    return PreparedRun(
+        project.name, spec, is_from_files=True, dependencies=required, is_tied_here=is_tied_here
+    )

@@ -1,0 +1,1 @@
+"""Selects, stops and removes the services of a deployed project."""

@@ -1,0 +1,71 @@
+"""Selects the services that `stop`, `start`, `restart` and `scale` act on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from dray.errors import NotFound
+
+if TYPE_CHECKING:
+    from dray.cli.base.context import Context
+    from dray.client import Client
+    from dray.compose import Loaded
+    from dray.model import ServiceSpec
+    from dray.views import Service
+
+
+async def fetch_services(client: Client, project: str) -> dict[str, Service]:
+    """Return the services of a project by name; none if it is not deployed."""
+    try:
+        listed = (await client.list_services(project)).services
+    except NotFound:
+        return {}
+    return {service.record.spec.name: service for service in listed}
+
+
+def select_services(
+    project: str, services: Mapping[str, Service], names: Sequence[str], local: Loaded | None = None
+) -> dict[str, Service]:
+    """Return the named services, or all. Those that only the `local` file has are skipped.
+
+    Raises:
+        NotFound: There is no such service or project.
+    """
+    known = {*services, *(local.declared_services if local else ())}
+    if not known:
+        raise NotFound(f"there is no project {project} with services", hint="see `dray ls`")
+    if missing := [name for name in names if name not in known]:
+        raise NotFound(f"there is no service {project}/{missing[0]}", hint="see `dray ps`")
+    return {name: services[name] for name in names or sorted(services) if name in services}
+
+
+def find_dependencies(services: Mapping[str, Service], names: Iterable[str]) -> dict[str, Service]:
+    """Return the deployed services that the named ones depend on, directly or not."""
+    dependencies = {}
+    queue = [name for name in names if name in services]
+    for name in queue:
+        for dependency in services[name].record.spec.depends_on:
+            if (other := dependency.service) in services and other not in dependencies:
+                dependencies[other] = services[other]
+                queue.append(other)
+    return dependencies
+
+
+def list_stopped_replicas(services: Iterable[Service]) -> dict[str, int]:
+    """Return the replica counts that undo `dray stop`, for the services that it has stopped."""
+    records = (service.record for service in services)
+    return {r.spec.name: r.stopped_replicas for r in records if r.stopped_replicas}
+
+
+def list_pre_start_steps(specs: Iterable[ServiceSpec]) -> set[str]:
+    """Return the names of the jobs that stand for the `pre_start` steps of these services."""
+    from dray.names import pre_start_name
+
+    return {pre_start_name(s.name, n + 1) for s in specs for n in range(len(s.depends_on))}
+
+
+def note_discarded_files(context: Context, specs: Iterable[ServiceSpec]) -> None:
+    """Say that containers are not reused, unless none of them can have files of its own."""
+    if any(not (spec.is_stopped or spec.task.container.security.read_only) for spec in specs):
+        context.warn("note: services start again in new containers; only files in volumes are kept")

@@ -1,0 +1,205 @@
+"""Stops services and their runs, and waits until their containers have exited."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from collections.abc import Mapping
+from typing import TYPE_CHECKING
+
+from dray.cli.base.arguments import read_stop_grace_s
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.workflows.compose.local_project import list_unselected, warn_about_unselected
+from dray.cli.workflows.services.selection import (
+    fetch_services,
+    note_discarded_files,
+    select_services,
+)
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
+
+if TYPE_CHECKING:
+    from dray.cli.views.changes import ChangesView
+    from dray.client import Client, Write
+    from dray.compose import Loaded
+    from dray.model import ServiceSpec
+    from dray.views import Job, Run, Service
+
+
+async def stop_services(
+    args: argparse.Namespace,
+    context: Context,
+    project: str,
+    names: list[str],
+    local: Loaded | None = None,
+) -> ExitCode:
+    """Stop some services of a project, or all, and wait as `args` says."""
+    from dray.cli.base.connection import open_client
+    from dray.cli.workflows.wait.converged import report_changes_and_wait
+    from dray.cli.workflows.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
+    from dray.client import Write
+
+    write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
+    async with open_client(context) as client:
+        runs, others = await _split_run_and_service_names(client, context, project, names)
+        deployed = await fetch_services(client, project)
+        services = select_services(project, deployed, others, local) if others or not names else {}
+        stoppable, is_partial = _select_stoppable(context, project, services)
+        tasks = [] if args.detach else await list_tasks_to_stop(client, project)
+        hooks = await HookWatch.begin(client, project)
+        view = await _scale_to_zero(client, context, project, stoppable, write)
+        running = [spec for spec in stoppable.values() if not spec.is_stopped]
+        warn_about_unselected(context, "stop", () if names else list_unselected(local, running))
+        note_discarded_files(context, running)
+        if not names:  # listed only now, when no schedule can start another one
+            runs = await _list_scheduled_runs(client, project, stoppable)
+        await _stop_runs(client, context, project, runs)
+        status = ExitCode.CONVERGED
+        if view is not None:
+            status = await report_changes_and_wait(client, context, args, project, view)
+        elif not runs:
+            context.warn("nothing to stop")
+            if tasks and write.stop_grace_s is not None:
+                context.warn("warning: -t does not apply to containers that are stopping already")
+        if not args.detach:
+            stopped = {*stoppable, *runs}
+            tasks = [task for task in tasks if task.slot.service in stopped]
+            status = status or await _wait_for_runs_to_stop(
+                client, context, project, runs, args.timeout
+            )
+            status = status or await check_tasks_stopped(client, context, tasks)
+            hook_status = await hooks.report(context, stopped)
+            status = status or hook_status
+    return status or (ExitCode.REFUSED if names and is_partial else ExitCode.CONVERGED)
+
+
+def _select_stoppable(
+    context: Context, project: str, services: Mapping[str, Service]
+) -> tuple[dict[str, ServiceSpec], bool]:
+    """Return the services that can be stopped, and whether another one keeps running."""
+    from dray.deploy.rollout.progress import is_job_finished
+    from dray.model import JOB_KINDS, ONLY_BY_HAND
+
+    stoppable, reasons = {}, {}
+    for name, service in services.items():
+        spec = service.record.spec
+        if spec.dray.run is not None:
+            if not spec.dray.run.due_unix_s:
+                context.warn(f"{name} keeps running: `dray stop {project}/{name}` stops it")
+        elif spec.is_scalable:
+            stoppable[name] = spec
+        elif spec.mode.kind not in JOB_KINDS:
+            reasons[name] = "it runs on every node"
+        elif spec.dray.schedule not in ("", ONLY_BY_HAND):
+            reasons[name] = "it runs on every node, by its schedule"
+        elif not is_job_finished(service):
+            reasons[name] = "it is a job that is still running"
+    for name, reason in reasons.items():
+        context.warn(f"{name} is not changed: {reason}; `dray down {project}/{name}` removes it")
+    return stoppable, bool(reasons)
+
+
+async def _scale_to_zero(
+    client: Client, context: Context, project: str, specs: Mapping[str, ServiceSpec], write: Write
+) -> ChangesView | None:
+    """Stop services and suspend schedules in one write; None: all are stopped already."""
+    from dray.cli.views.changes import ChangesView
+
+    replicas = {name: 0 for name, spec in specs.items() if not spec.is_stopped}
+    if not replicas:
+        return None
+    try:
+        reply = await client.scale_services(project, replicas, write, is_stop=True)
+    except FailedPrecondition as error:
+        others = {name: specs[name] for name in replicas if not specs[name].dray.schedule}
+        if len(others) == len(replicas) or "only replicated services" not in error.message:
+            raise
+        for name in sorted(replicas.keys() - others.keys()):
+            context.warn(f"{name} keeps its schedule: upgrade the managers to suspend it")
+        return await _scale_to_zero(client, context, project, others, write)
+    return ChangesView(project, reply.revision, reply.services)
+
+
+async def _split_run_and_service_names(
+    client: Client, context: Context, project: str, names: list[str]
+) -> tuple[list[str], list[str]]:
+    """Return the active runs that `names` mean, and the remaining names.
+
+    The name of a scheduled job means its runs. That of a service does not: a `dray run` of it
+    continues.
+    """
+    from dray.names import run_name
+
+    runs: list[str] = []
+    matched: set[str] = set()
+    for job in await _list_jobs(client, project) if names else ():
+        is_named = bool(job.schedule) and job.service in names
+        active = (run_name(job.service, run.number) for run in _active_runs(job))
+        runs += [name for name in active if is_named or name in names]
+        if is_named:
+            matched.add(job.service)
+        if is_named and job.next_unix_s:
+            command = f"dray scale {project}/{job.service}=0"
+            context.warn(f"{job.service} keeps its schedule: `{command}` suspends it")
+    return runs, [name for name in names if name not in matched and name not in runs]
+
+
+async def _list_scheduled_runs(
+    client: Client, project: str, specs: Mapping[str, ServiceSpec]
+) -> list[str]:
+    """Return the active runs that the schedules of these services have started."""
+    from dray.names import run_name
+
+    if not any(spec.dray.schedule for spec in specs.values()):
+        return []
+    jobs = (job for job in await _list_jobs(client, project) if job.service in specs)
+    return [
+        run_name(job.service, run.number)
+        for job in jobs
+        for run in _active_runs(job)
+        if run.due_unix_s
+    ]
+
+
+async def _list_jobs(client: Client, project: str) -> tuple[Job, ...]:
+
+    try:
+        return (await client.list_jobs(project)).jobs
+    except DrayError as error:
+        # The scheduler is of an older release, or the project is not deployed.
+        if error.code in (ErrorCode.UNIMPLEMENTED, ErrorCode.NOT_FOUND):
+            return ()
+        raise
+
+
+def _active_runs(job: Job) -> list[Run]:
+    return [run for run in job.runs if run.number and run.exit_code is None]
+
+
+async def _stop_runs(client: Client, context: Context, project: str, runs: list[str]) -> None:
+
+    for name in runs:
+        with contextlib.suppress(NotFound):  # it has just ended
+            await client.stop_run(project, name)
+        context.warn(f"stopping {name}")
+
+
+async def _wait_for_runs_to_stop(
+    client: Client, context: Context, project: str, runs: list[str], timeout_s: float
+) -> ExitCode:
+    import asyncio
+
+    from dray.cli.terminal.status_line import StatusLine
+    from dray.deploy.removed import wait_until_tasks_gone
+
+    if not runs:
+        return ExitCode.CONVERGED
+    try:
+        async with asyncio.timeout(timeout_s):
+            with StatusLine(context.err) as line:
+                await wait_until_tasks_gone(client, project, runs, line.show)
+    except TimeoutError:
+        context.warn(f"{', '.join(runs)}: still stopping after {timeout_s:g} s")
+        return ExitCode.TIMED_OUT
+    return ExitCode.CONVERGED

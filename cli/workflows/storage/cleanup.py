@@ -1,0 +1,149 @@
+"""Prunes unused data from nodes, and reports which volumes the removal of a project deleted."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Callable, Collection, Sequence
+from typing import TYPE_CHECKING, Final
+
+from dray.cli.workflows.storage.inventory import (
+    CONCURRENT_REQUESTS_MAX,
+    StorageInventory,
+    fetch_inventory,
+)
+from dray.cluster.anonymous_volumes import parse_anonymous_key
+from dray.errors import DrayError, NotFound
+from dray.views import StorageRemoval
+from dray.views.text import join_truncated
+
+if TYPE_CHECKING:
+    from dray.cli.core.storage import NodePrunePlan
+    from dray.client import Client
+    from dray.views import Task
+
+
+_NAMES_SHOWN_MAX: Final = 10
+LIST_VOLUMES_TIMEOUT_S: Final = 15.0  # a hung engine must not hold up the removal
+# Only the suffix of its key marks a volume in which a node has set data aside.
+_REPLACED_DATA_KEY: Final = re.compile(
+    r".+\.(before-fork|before-revert|diverged|earlier|orphaned|unused|replaced-\w+)(-\d+)*"
+)
+
+
+async def try_fetch_inventory(client: Client, nodes: Collection[str] = ()) -> StorageInventory:
+    """Return the storage of nodes (empty: all); a failure does not stop the removal."""
+    try:
+        async with asyncio.timeout(LIST_VOLUMES_TIMEOUT_S):
+            return await fetch_inventory(client, nodes)
+    except TimeoutError:
+        return StorageInventory(
+            {}, (f"a node did not list its volumes within {LIST_VOLUMES_TIMEOUT_S:g} s",)
+        )
+    except DrayError as error:
+        return StorageInventory({}, (error.message,))
+
+
+async def note_kept_anonymous_volumes(
+    client: Client, warn: Callable[[str], None], tasks: Collection[Task]
+) -> None:
+    """Name the services of removed tasks that `docker compose up` would give new volumes."""
+    if not tasks:
+        return
+    services = {(task.slot.project, task.slot.service) for task in tasks}
+    inventory = await try_fetch_inventory(client, {task.node_name for task in tasks} - {""})
+    owners = {
+        key.service
+        for storage in inventory.storage_by_node.values()
+        for volume in storage.volumes
+        if (key := parse_anonymous_key(volume.key)) and (volume.project, key.service) in services
+    }
+    if owners:
+        warn(
+            "note: the next `dray up` reuses the anonymous volumes of "
+            f"{join_truncated(sorted(owners), _NAMES_SHOWN_MAX)}; `dray volume rm` removes one"
+        )
+
+
+def summarize_volume_removal(
+    project: str, requested: Collection[str], before: StorageInventory, after: StorageInventory
+) -> tuple[int, list[str]]:
+    """Return how many of a project's volumes are gone, and a note on each that is not.
+
+    Args:
+        project: The project that was removed with its volumes.
+        requested: Docker's names of the volumes that the scheduler set out to remove.
+        before: What the nodes stored before.
+        after: What they store now. Volumes of a node that is missing in either are not counted.
+    """
+    notes, kept, existed = [], set(), set()
+    for node, storage in after.storage_by_node.items():
+        earlier = before.storage_by_node[node].volumes if node in before.storage_by_node else ()
+        existed |= {volume.name for volume in earlier if volume.project == project}
+        for volume in storage.volumes:
+            if volume.project == project and _REPLACED_DATA_KEY.fullmatch(volume.key):
+                cause = (
+                    f"it holds replaced data; `dray volume rm {project}/{volume.key}` removes it"
+                )
+            elif volume.project == project:
+                cause = "no selected service uses it, or another project declares it"
+            elif volume.name in requested:
+                cause = "this project did not create it"
+            else:
+                continue
+            kept.add(volume.name)
+            notes.append(f"volume {volume.name} is kept on {node}: {cause}")
+    notes += (
+        f"not all volumes were checked: {line}"
+        for line in after.skipped_node_messages or before.skipped_node_messages
+    )
+    return len(existed - kept), notes
+
+
+async def fetch_needed_images(client: Client) -> frozenset[str]:
+    """Return the images of all services and of the revisions that they can go back to."""
+    services = (await client.list_services()).services
+    semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+
+    async def fetch_service_images(project: str, service: str) -> list[str]:
+        async with semaphore:
+            try:
+                revisions = (await client.list_revisions(project, service)).revisions
+            except NotFound:  # it was removed meanwhile
+                return []
+        return [name for record in revisions for name in record.local_image_names]
+
+    names = await asyncio.gather(
+        *(
+            fetch_service_images(service.record.project, service.record.spec.name)
+            for service in services
+        )
+    )
+    return frozenset(name for references in names for name in references)
+
+
+async def execute_prune_plans(client: Client, prunes: Sequence[NodePrunePlan]) -> list[str]:
+    """Remove the planned items; return a message for each that could not be removed."""
+    semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+    problems: list[str] = []
+
+    async def prune_node(prune: NodePrunePlan) -> None:
+        volumes = tuple(volume.name for volume in prune.volumes)
+        removal = StorageRemoval(
+            prune.image_references, volumes=volumes, build_cache=prune.cache_bytes > 0
+        )
+        async with semaphore:
+            try:
+                done = [result async for result in client.remove_storage(prune.node, removal)]
+                failed = [result for result in done if result.problem]
+                problems.extend(
+                    f"{prune.node}: cannot remove {result.name}: {result.problem}"
+                    for result in failed
+                )
+            except DrayError as error:
+                problems.append(f"{prune.node}: {error}")
+
+    async with asyncio.TaskGroup() as group:
+        for plan in prunes:
+            group.create_task(prune_node(plan))
+    return problems

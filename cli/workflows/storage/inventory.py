@@ -1,0 +1,93 @@
+"""Queries nodes concurrently for the images and volumes that their engines store."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Collection, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from dray.cli.base.exit_status import UsageError
+from dray.errors import DrayError, ErrorCode
+from dray.model import NodeCondition
+
+if TYPE_CHECKING:
+    from dray.client import Client
+    from dray.views import ProtectedVolume, ReplicatedVolume, StorageAnswer
+
+
+_T = TypeVar("_T")
+CONCURRENT_REQUESTS_MAX: Final = 16
+_REACHABLE_CONDITIONS: Final = (NodeCondition.READY, NodeCondition.ISOLATED)
+
+
+@dataclass(frozen=True, slots=True)
+class StorageInventory:
+    """Each node's storage by node name, and a message for each node that was skipped."""
+
+    storage_by_node: dict[str, StorageAnswer]
+    skipped_node_messages: tuple[str, ...] = ()
+
+
+async def fetch_inventory(
+    client: Client, names: Collection[str] = (), *, with_sizes: bool = False
+) -> StorageInventory:
+    """Ask nodes what they store.
+
+    Args:
+        names: The nodes; empty: all.
+
+    Raises:
+        UsageError: There is no such node.
+    """
+    known = {node.record.name: node for node in (await client.list_nodes()).nodes}
+    if unknown := sorted(set(names) - known.keys()):
+        raise UsageError(f"there is no node {unknown[0]}", hint="see `dray node ls`")
+    semaphore = asyncio.Semaphore(CONCURRENT_REQUESTS_MAX)
+    storage: dict[str, StorageAnswer] = {}
+    missing: list[str] = []
+
+    async def fetch_node_storage(name: str) -> None:
+        async with semaphore:
+            try:
+                storage[name] = await client.list_storage(name, with_sizes=with_sizes)
+            except DrayError as error:
+                missing.append(f"{name} is skipped: {error.message}")
+
+    async with asyncio.TaskGroup() as group:
+        for name in sorted(names or known):
+            if known[name].condition in _REACHABLE_CONDITIONS:
+                group.create_task(fetch_node_storage(name))
+            elif known[name].condition is NodeCondition.AGENT_DOWN:
+                missing.append(f"{name} is skipped: its dray daemon is not running")
+            elif known[name].condition is NodeCondition.UNKNOWN:
+                missing.append(f"{name} is skipped: no leader is connected to it")
+            else:
+                state = known[name].condition.name.lower()
+                missing.append(f"{name} is skipped: it is {state}")
+    return StorageInventory(dict(sorted(storage.items())), tuple(sorted(missing)))
+
+
+async def fetch_protected_volumes(client: Client, project: str) -> Sequence[ProtectedVolume]:
+    """Return the volumes with a backup policy."""
+    response = await _unless_unsupported(client.list_protected_volumes(project))
+    return response.volumes if response else ()
+
+
+async def fetch_replicated_volumes(
+    client: Client, project: str
+) -> tuple[Sequence[ReplicatedVolume], bool]:
+    """Return the replicated volumes, and whether a leader has reported their replicas' ages."""
+    response = await _unless_unsupported(client.list_replicated_volumes(project))
+    return (response.volumes, response.header.is_observed) if response else ((), False)
+
+
+async def _unless_unsupported(call: Awaitable[_T]) -> _T | None:
+    """Return a call's response; None from managers of an earlier release."""
+    try:
+        return await call
+    except DrayError as error:
+        # A tenant gets an empty list of another project's volumes, not an error.
+        if error.code not in (ErrorCode.UNIMPLEMENTED, ErrorCode.PERMISSION_DENIED):
+            raise
+        return None

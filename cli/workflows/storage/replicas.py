@@ -1,0 +1,187 @@
+"""Implements `dray volume failover`, the move of a replicated volume, and the choice of a copy."""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from dray.cli.base.arguments import DEFAULT_WAIT_TIMEOUT
+from dray.cli.base.connection import open_client, print_warnings
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, UsageError
+from dray.cli.terminal.transfer_progress import TransferDisplay
+from dray.cli.views.replicas import format_loss
+from dray.cli.workflows.storage.inventory import fetch_replicated_volumes
+from dray.cli.workflows.storage.operations import note_if_interrupted
+from dray.cli.workflows.wait.converged import wait_and_report_outcome
+from dray.client import Client, Write
+from dray.deploy.rollout.progress import RolloutTracker
+from dray.errors import DrayError, ErrorCode, FailedPrecondition, PeerMisbehaved
+from dray.units import parse_duration
+
+if TYPE_CHECKING:
+    from dray.views import PromoteReplicaResponse, ReplicatedVolume, StoredVolume
+
+
+async def find_replicated_volume(client: Client, name: str) -> ReplicatedVolume | None:
+    """Return the replicated volume PROJECT/KEY, or with that Docker name; None: there is none."""
+    project, _, key = name.rpartition("/")
+    if "/" in project or not key:  # a bind mount
+        return None
+    volumes, _ = await fetch_replicated_volumes(client, project)
+    for volume in volumes:
+        if volume.name == key or (project and volume.volume == key):
+            return volume
+    return None
+
+
+async def move_replicated_volume(
+    client: Client, context: Context, volume: ReplicatedVolume, node: str
+) -> ExitCode:
+    """Move a volume while its services run; they stop for the last changes only."""
+    result = await _promote(client, context, volume, node, Write(), is_recovery=False)
+    for name in result.volumes:
+        print(f"{name} is on {result.node} now", file=context.out)
+    return await _wait_for_services(client, context, volume.project, result)
+
+
+async def recover_from_replica(
+    client: Client,
+    context: Context,
+    volume: ReplicatedVolume,
+    node: str,
+    confirm: Callable[[str], None],
+) -> ExitCode:
+    """Show what the best replica, or that on a node, lacks; ask; and promote it."""
+    try:
+        plan = await _promote(client, context, volume, node, Write(dry_run=True), is_recovery=True)
+    except DrayError as error:
+        if error.code is ErrorCode.NOT_FOUND:
+            name = f"{volume.project}/{volume.volume}"
+            error.hint = f"restore a backup, or start empty: `dray volume failover {name} --empty`"
+        raise
+    if plan.loss_max_s is None:
+        context.warn(
+            f"warning: no lease has stopped {plan.previous_node}: unless it is switched off or has "
+            "lost the volume, its services may still be writing"
+        )
+    names = ", ".join(plan.volumes)
+    confirm(f"Use the replica of {names} on {plan.node}, and lose {format_loss(plan)}?")
+    result = await _promote(client, context, volume, plan.node, Write(), is_recovery=True)
+    for name in result.volumes:
+        print(f"{name} is on {result.node} now, without {format_loss(result)}", file=context.out)
+    print("no copy was deleted", file=context.out)
+    return await _wait_for_services(client, context, volume.project, result)
+
+
+async def _wait_for_services(
+    client: Client, context: Context, project: str, result: PromoteReplicaResponse
+) -> ExitCode:
+    """Wait until the services are healthy on the volume's new node."""
+    if not result.services:
+        return ExitCode.CONVERGED
+    context.out.flush()
+    progress = RolloutTracker(dict.fromkeys(result.services, 0), is_scaling=True)
+    timeout_s = parse_duration(DEFAULT_WAIT_TIMEOUT)
+    return await wait_and_report_outcome(client, context, project, progress, timeout_s)
+
+
+async def _promote(
+    client: Client,
+    context: Context,
+    volume: ReplicatedVolume,
+    node: str,
+    write: Write,
+    *,
+    is_recovery: bool,
+) -> PromoteReplicaResponse:
+    responses = client.promote_replica(
+        volume.project, volume.name, write, node=node, is_recovery=is_recovery
+    )
+    result = None
+    name = f"{volume.project}/{volume.volume}"
+    with note_if_interrupted(context, name), TransferDisplay(context, name) as display:
+        async with contextlib.aclosing(responses):
+            async for response in responses:
+                display.show(response.progress)
+                result = response if response.progress is None else result
+    if result is None:
+        raise PeerMisbehaved("the leader sent no result", hint="see `dray volume ls`")
+    return result
+
+
+async def recover_volume(
+    args: argparse.Namespace, context: Context, confirm: Callable[[str], None]
+) -> ExitCode:
+    """Replace the lost copy of a volume by a replica, give it up, or choose the current one.
+
+    Args:
+        confirm: Asks a question, and raises unless the answer is yes.
+    """
+    name, source = args.volume, args.source
+    project, _, volume = name.partition("/")
+    if not project or not volume:
+        raise UsageError(f"{name} is not PROJECT/VOLUME", hint="see `dray volume ls`")
+    async with open_client(context) as client:
+        replicated = None if args.empty else await find_replicated_volume(client, name)
+        holders = [replica.node for replica in replicated.replicas] if replicated else []
+        if replicated and holders and source in ("", *holders):
+            return await recover_from_replica(client, context, replicated, source, confirm)
+        plan = await client.recover_volume(project, volume, Write(dry_run=True), node=source)
+        if not source:
+            if plan.replica_nodes and not args.empty:
+                raise FailedPrecondition(
+                    f"{name} has a replica on {', '.join(plan.replica_nodes)}, which can be used "
+                    "only while its project declares the volume",
+                    hint="run `dray up -d` and then this command; or start empty with --empty",
+                )
+            if plan.stale_nodes:
+                context.warn(
+                    f"older copies of {name} are on {', '.join(plan.stale_nodes)}; to use one "
+                    f"instead: `dray volume failover {name} --from {plan.stale_nodes[0]}`"
+                )
+            confirm(f"Give up the data of {name} on {plan.previous_node}, and start empty?")
+        elif source != plan.previous_node:
+            confirm(
+                f"Use the older copy of {name} on {source}, without the changes made on "
+                f"{plan.previous_node}?"
+            )
+        reply = await client.recover_volume(project, volume, node=source)
+    print_warnings(context, reply.header)
+    if source:
+        print(f"{name} uses the copy on {source} now", file=context.out)
+    else:
+        print(
+            f"{name} on {reply.previous_node} is given up: it starts empty with its next task",
+            file=context.out,
+        )
+    print(f"no copy was deleted; `dray ps -p {project}` shows the tasks", file=context.out)
+    return ExitCode.CONVERGED
+
+
+def select_volume_copies(
+    name: str, copies: list[tuple[str, StoredVolume]], *, is_named: bool, is_removal: bool
+) -> list[tuple[str, StoredVolume]]:
+    """Return the copies of a volume that a command means, each with its node.
+
+    Args:
+        name: The volume, as the user wrote it.
+        copies: All copies that nodes have listed; at least one.
+        is_named: The user has named the nodes.
+        is_removal: The command removes data, so it never chooses by itself.
+
+    Raises:
+        UsageError: Only stale copies were found, and no node is named.
+    """
+    current = [(node, volume) for node, volume in copies if not volume.is_stale]
+    if is_named or (is_removal and current):
+        return copies
+    if not current:
+        node = copies[0][0]
+        raise UsageError(
+            f"only a stale copy of {name} was found, on {node}",
+            hint=f"add --node {node} if you mean that one; see `dray volume ls`",
+        )
+    return current

@@ -1,0 +1,96 @@
+"""Shows the progress of a project's services until they converge or fail."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from dray.cli.base.exit_status import ExitCode
+from dray.cli.base.settings import OutputFormat
+from dray.cli.views.changes import ChangesView, change_lines, change_summary_lines
+from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
+from dray.deploy.waiting import (
+    describe_failure,
+    list_failure_reasons,
+    select_awaited_revisions,
+    wait_with_timeout,
+)
+from dray.utils.terminal_text import can_redraw
+
+if TYPE_CHECKING:
+    from dray.cli.base.context import Context
+    from dray.client import Client
+
+
+_STATUS_BY_OUTCOME: Final = {
+    WaitOutcome.ROLLED_BACK: ExitCode.ROLLED_BACK,
+    WaitOutcome.PENDING: ExitCode.TIMED_OUT,
+}
+
+
+async def report_changes_and_wait(
+    client: Client,
+    context: Context,
+    args: argparse.Namespace,
+    project: str,
+    view: ChangesView,
+    *,
+    is_promotion: bool = False,
+    is_scaling: bool = False,
+) -> ExitCode:
+    """Print the changes of a write, and wait for them unless `--detach` is given.
+
+    Args:
+        args: The flags of `dray.cli.base.arguments.add_wait_flags`.
+        project: The project whose services are waited for.
+        is_promotion: The write promoted a canary update.
+        is_scaling: The write only set replica counts.
+    """
+    is_plain = context.settings.output_format not in (None, OutputFormat.TABLE)
+    if is_plain:
+        context.print_result(view)
+    else:
+        # On a terminal a block follows with every service.
+        is_shown = context.out.isatty() and can_redraw(context.err) and not args.detach
+        lines = change_summary_lines if is_shown else change_lines
+        context.out.writelines(f"{line}\n" for line in lines(project, view.changes))
+        context.out.flush()
+    wanted = select_awaited_revisions(view.changes)
+    if args.detach or not wanted:
+        return ExitCode.CONVERGED
+    progress = RolloutTracker(wanted, is_promotion=is_promotion, is_scaling=is_scaling)
+    return await wait_and_report_outcome(client, context, project, progress, args.timeout)
+
+
+async def wait_and_report_outcome(
+    client: Client, context: Context, project: str, progress: RolloutTracker, timeout_s: float
+) -> ExitCode:
+    """Show the progress of services until they converge, fail or time out."""
+    from dray.cli.terminal.progress import progress_display
+    from dray.deploy.waiting import fetch_log_tails
+
+    try:
+        with progress_display(context, progress) as show:
+            outcome = await wait_with_timeout(client, project, progress, show, timeout_s)
+        if outcome is WaitOutcome.CONVERGED:
+            for line in progress.warning_lines():
+                context.warn(f"warning: {line}")
+            return ExitCode.CONVERGED
+        blocked = progress.unconverged_services()
+        if not can_redraw(context.err):  # a terminal's progress block shows them
+            for line in list_failure_reasons(progress, outcome):
+                context.warn(line)
+        lines = await fetch_log_tails(client, project, blocked)
+        context.err.writelines(f"{line}\n" for line in lines)
+    except asyncio.CancelledError:
+        context.warn(
+            f"stopped waiting; the cluster continues: `dray ps -p {project}` shows the progress"
+        )
+        raise
+    text, next_commands = describe_failure(outcome, f"{project}/{blocked[0]}", timeout_s)
+    context.warn(text)
+    width = max(map(len, next_commands))
+    for command, when in next_commands.items():
+        print(f"    {command:<{width}}   {when}", file=context.err)
+    return _STATUS_BY_OUTCOME.get(outcome, ExitCode.REFUSED)

@@ -1,0 +1,65 @@
+"""Runs `dray` commands against the in-process cluster."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import sys
+
+from dray.cli.app import main
+from dray.cli.base.context import Context
+from dray.cli.base.exit_status import ExitCode, exit_code_of
+from dray.cli.base.settings import CliSettings
+from dray.cli.parser.builder import build_parser, import_command
+from dray.errors import DrayError
+from tests.contract.client.rig import Cluster
+
+
+async def run_command(made: Cluster, *words: str) -> tuple[int, str, str]:
+    """Return the exit status and both outputs of a command."""
+    out, err = io.StringIO(), io.StringIO()
+
+    def run() -> int:
+        given = build_parser().parse_args(words)
+        settings = CliSettings(hosts=(made.first.address,))
+        try:
+            status: int = import_command(given.verb).run(given, Context(settings, out, err))
+        except DrayError as error:
+            print(error, file=err)
+            return exit_code_of(error)
+        return status
+
+    status = await asyncio.to_thread(run)
+    return status, out.getvalue(), err.getvalue()
+
+
+async def dray(made: Cluster, *words: str) -> tuple[int, str]:
+    """Run the command line as its users do; return its status and what it said."""
+    command = await asyncio.create_subprocess_exec(
+        *(sys.executable, "-m", "dray.cli", *words),
+        env={**os.environ, "DRAY_HOST": str(made.first.address)},
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.STDOUT,
+    )
+    output, _ = await command.communicate()
+    assert command.returncode is not None
+    return command.returncode, output.decode()
+
+
+OLD_DIGEST, NEW_DIGEST = "sha256:" + "1" * 64, "sha256:" + "2" * 64
+
+
+async def run(made, directory, *words):
+    """Run a command against the cluster, and return its exit code."""
+    environment = {"DRAY_HOST": str(made.first.address), "HOME": str(directory)}
+    return await asyncio.to_thread(main, list(words), environment)
+
+
+async def up(made, directory, service, *flags):
+    """Deploy one service from a directory, and return the project that the cluster has stored."""
+    file = directory / "compose.yaml"
+    await asyncio.to_thread(file.write_text, f"name: shop\nservices:\n  web: {service}\n")
+    assert await run(made, directory, "up", "-d", "-f", str(file), *flags) == ExitCode.CONVERGED
+    async with made.client() as client:
+        return (await client.get_project("shop")).spec

@@ -1,0 +1,1 @@
+"""Checks the repository's conventions: layout, style, packaging and documents."""

@@ -1,1 +1,0 @@
-"""In-memory implementations of the container runtime and the store, for tests."""

@@ -1,0 +1,1 @@
+"""Assembles parts of a cluster inside the test's process."""

@@ -1,0 +1,1 @@
+"""Fakes of the container runtime, the store, nodes and external services."""

@@ -1,0 +1,1 @@
+"""Runs real servers on loopback for tests."""

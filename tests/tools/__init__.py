@@ -1,0 +1,1 @@
+"""Programs for developers: the test runner, the manual's generator and the demo."""

@@ -1,0 +1,583 @@
+"""Runs the layers of tests in order, prints a line for each and a final count.
+
+`python -m tests.tools.runner [--fast] [--layer NAME]... [--bundle [FILE]] [-- PYTEST ARGUMENTS]`
+
+Two parts that test real daemons run at a time; more would make them miss their deadlines on two
+cores. They often wait, so two others run beside them, at a lower priority unless they need root.
+The soak test starts when all that need root have ended. What a layer starts and does not end is
+ended here and fails the run. A layer that runs no test fails, and so does a skipped test that
+`[tool.dray.skips]` of pyproject.toml does not list.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import fcntl
+import functools
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import IO, Final
+
+import psutil
+
+from tests.lab import Lab, LabError, bundle
+from tests.lab.state import DEFAULT_STATE_DIRECTORY, state_directory
+from tests.tools import cleanup
+
+PYTHON: Final = sys.executable
+BIN: Final = Path(sys.executable).parent
+AT_ONCE: Final = 2
+BACKGROUND_NICENESS: Final = 7  # a fifth of the usual share of a busy CPU
+BACKGROUND_TEST_TIMEOUT_S: Final = 240  # instead of 60, because of that share
+# Linux shares the CPU between sessions first (autogroups), and each layer has its own session.
+LOWER_PRIORITY: Final = (
+    *("nice", "-n", str(BACKGROUND_NICENESS), "sh", "-c"),
+    *(f'(echo {BACKGROUND_NICENESS} >/proc/self/autogroup) 2>/dev/null; exec "$@"', "sh"),
+)
+NOTE: Final = "note: "  # how a line begins that is shown although all is well
+MAKE_RELEASES: Final = "import sys; from tests.lab import releases; sys.exit(releases.main())"
+SOAK_ARGUMENTS: Final = ("--seed", "58", "--minutes", "2", "--logs", ".dev/soak")
+SOURCES: Final = ("dray", "proto")  # dray has links to the programs
+SCRIPTS: Final = (
+    *("dev.sh", ".ci/run", ".ci/fresh"),
+    *(f"packaging/scripts/{name}" for name in ("preinst", "postinst", "prerm")),
+    "dray/bundle/builder/files/launcher",
+    "cli/workflows/remote/host.sh",
+    "tests/vms/tour.sh",
+    *(f"packaging/github-action/{name}.sh" for name in ("install", "deploy")),
+)
+LAYER_ALIASES: Final = {"house": "conventions"}
+LAB_VARIABLES: Final = "DRAY_LAB_BUNDLE,DRAY_LAB_CACHE,DRAY_LAB_ENGINE,DRAY_LAB_RELEASE"
+PYTHON_VARIABLES: Final = ("PYTHONPYCACHEPREFIX", "PYTHONPATH")
+LAB_MEMORY_BYTES: Final = 8 * 1024**3  # an upper limit; hosts report it as the size of their disk
+ENDING_GRACE_S: Final = 3.0
+# Locked itself: every user may, no file is left over, and systems in chroots share it with us.
+MACHINE_LOCK: Final = Path("/sys/fs/cgroup")
+MACHINE_LOCK_WAIT_S: Final = 3600.0
+
+
+@dataclass(frozen=True, slots=True)
+class Layer:
+    """One layer.
+
+    Attributes:
+        name: What a summary line and `--layer` call it.
+        command: What to run; for a layer of tests the folder, see `is_pytest`.
+        limit_s: After this long it is ended and has failed.
+        is_pytest: Whether it counts tests, or is one check that passes or fails.
+        is_static: Whether `--static` runs it.
+        is_fast: Whether `--fast` runs it.
+        is_optional: Whether it runs only when `--layer` names it, and so never in CI.
+        needs_root: Whether it runs as root.
+        has_labs: Whether it starts hosts with engines.
+        part: Which part of the layer it is. The parts share a name and a summary line.
+        usual_s: Roughly how long it takes; the longest parts start first.
+        after: The layers that must end before it starts, if they are chosen too.
+    """
+
+    name: str
+    command: Callable[[], list[str]]
+    limit_s: float = 900.0
+    is_pytest: bool = False
+    is_static: bool = False
+    is_fast: bool = False
+    is_optional: bool = False
+    needs_root: bool = False
+    has_labs: bool = False
+    part: str = ""
+    usual_s: float = 0.0
+    after: tuple[str, ...] = ()
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What one layer did: counts, lines to show under its summary, and its output if it failed."""
+
+    layer: Layer
+    passed: int = 0
+    failed: int = 0
+    skipped: int = 0
+    seconds: float = 0.0
+    notes: list[str] = field(default_factory=list)
+    output: str = ""
+
+    def fail(self, note: str) -> None:
+        """Count one failure more and say why."""
+        self.failed += 1
+        self.notes.append(note)
+
+    def line(self) -> str:
+        """Return the summary line."""
+        return (
+            f"{self.layer.name:<15} {self.passed:>5} passed {self.failed:>4} failed "
+            f"{self.skipped:>4} skipped {self.seconds:>8.1f} s"
+        )
+
+
+def _static(name: str, *command: str) -> Layer:
+    return Layer(name, lambda: list(command), is_static=True, is_fast=True)
+
+
+def _mypy() -> list[str]:
+    """Check as the Python that runs: packages installed for it may be typed for it only."""
+    present = [name for name in SOURCES if any(Path(name).rglob("*.py"))]
+    version = "{}.{}".format(*sys.version_info)
+    return [str(BIN / "mypy"), "--no-error-summary", "--python-version", version, *present]
+
+
+def _tests(name: str, limit_s: float, *, fast: bool = False, root: bool = False) -> Layer:
+    return Layer(
+        name,
+        lambda: [PYTHON, "-m", "pytest", "-q", f"tests/{name}"],
+        limit_s=limit_s,
+        is_pytest=True,
+        is_static=name == "conventions",
+        is_fast=fast,
+        needs_root=root,
+    )
+
+
+def _split_off_labs(layer: Layer, labs: dict[str, float]) -> list[Layer]:
+    """Split a layer of tests into parts, so that they can run side by side.
+
+    Args:
+        layer: The whole layer. What `labs` does not name stays together in a last part.
+        labs: The paths below its directory that start labs, each with its usual seconds.
+    """
+    *pytest, directory = layer.command()
+    paths = {name: f"{directory}/{name}" for name in labs if Path(directory, name).exists()}
+    parts = [
+        replace(
+            layer,
+            command=functools.partial(list, (*pytest, path)),
+            has_labs=True,
+            part=Path(name).stem,
+            usual_s=labs[name],
+        )
+        for name, path in paths.items()
+    ]
+    rest = (*pytest, directory, *(f"--ignore={path}" for path in paths.values()))
+    return [*parts, replace(layer, command=functools.partial(list, rest))]
+
+
+# Measuring doubles a layer's CPU time on Python 3.11, so not every layer is measured.
+COVERAGE: Final = Layer(
+    "coverage", lambda: [PYTHON, "-m", "tests.tools.coverage_report"], limit_s=900, after=("unit",)
+)
+LAYERS: Final = (
+    # The file systems of other Debian releases, for hosts of the lab: fetched while others compute.
+    Layer(
+        "releases",
+        lambda: [PYTHON, "-c", MAKE_RELEASES],
+        limit_s=900,
+        needs_root=True,
+    ),
+    _static("format", str(BIN / "ruff"), "format", "--check", "--quiet", "--diff", "."),
+    _static("lint", str(BIN / "ruff"), "check", "--quiet", "--output-format=concise", "."),
+    Layer("types", _mypy, limit_s=2700, is_static=True, is_fast=True),
+    _static("imports", PYTHON, "-m", "tests.tools.import_contracts"),
+    # Lint, format, compatibility with the baseline, and the generated code.
+    _static("proto", PYTHON, "proto/generate.py", "--check"),
+    _static("shell", "shellcheck", "--severity=style", *SCRIPTS),
+    _tests("conventions", 4500, fast=True),
+    _tests("unit", 4500, fast=True),
+    _tests("property", 4500, fast=True),
+    _tests("simulation", 4500),
+    COVERAGE,
+    *_split_off_labs(replace(_tests("contract", 1800, root=True), usual_s=400), {"runtime": 80}),
+    replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),
+    *_split_off_labs(
+        replace(_tests("integration", 1800, root=True), usual_s=280),
+        {"network": 500, "cli": 290, "lab": 150, "runtime": 140, "store/test_etcd_network.py": 20},
+    ),
+    *_split_off_labs(
+        replace(_tests("e2e", 4500, root=True), has_labs=True, usual_s=300),
+        {"operating": 1200, "commands": 600},
+    ),
+    Layer(
+        "soak",
+        lambda: [PYTHON, "-m", "benchmarks.soak", *SOAK_ARGUMENTS],
+        limit_s=1200,
+        needs_root=True,
+        has_labs=True,
+        after=("contract", "compatibility", "integration", "e2e"),  # it needs most of the CPU
+    ),
+    Layer(
+        "builds",
+        lambda: [PYTHON, "-m", "tests.lab", "build"],
+        limit_s=7200,
+        is_optional=True,
+        needs_root=True,
+    ),
+    replace(
+        _tests("upstream", 7200, root=True), is_optional=True, has_labs=True, after=("builds",)
+    ),
+)
+
+
+class Run:
+    """One run of some layers, with everything it starts marked, and ended.
+
+    Attributes:
+        extra: Arguments passed on to pytest.
+        has_coverage: Whether the coverage layer is among those that run.
+        mark: Tells this run's processes from any other's.
+        folder: Temporary files of everything that runs; removed at the end.
+    """
+
+    def __init__(self, extra: list[str], *, has_coverage: bool) -> None:
+        self.extra = extra
+        self.has_coverage = has_coverage
+        self.mark = cleanup.new_mark()
+        self.folder = cleanup.make_folder(self.mark)
+        self.is_stopped = False
+        self.reaper = cleanup.Reaper()
+        self.environment = {
+            **os.environ,
+            cleanup.RUN_VARIABLE: self.mark,
+            "TMPDIR": str(self.folder),
+            "PYTHONUNBUFFERED": "1",
+            # The engine starts copies of itself for each container; they mostly collect garbage.
+            "GOGC": "400",
+            "COVERAGE_FILE": str(self.folder / "lines-run"),
+            # Compiled modules: once a run, for the hundreds of processes that tests start, and not
+            # in the tree, where its owner could not replace what root has written.
+            "PYTHONPYCACHEPREFIX": str(self.folder / "compiled"),
+            "PYTHONPATH": str(Path(__file__).with_name("startup")),
+        }
+        if cleanup.RUN_VARIABLE in os.environ and sys.pycache_prefix:  # a test of this runner
+            self.environment["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix
+        self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
+        self.running: set[subprocess.Popen[bytes]] = set()
+
+    def layer(self, layer: Layer, *, in_background: bool = False) -> Outcome:
+        """Run one layer to its end; in the background it has a lower CPU priority."""
+        outcome = Outcome(layer)
+        base = self.folder / f"{layer.name}{layer.part[:4]}"  # short: socket paths lie below it
+        report, log = base.with_suffix(".json"), base.with_suffix(".log")
+        command = self._command(layer, report, in_background)
+        start_s = time.monotonic()
+        status = self._wait(layer, command, log, outcome)
+        outcome.seconds = time.monotonic() - start_s
+        outcome.output = log.read_text(errors="replace") if log.exists() else ""
+        if layer.is_pytest:
+            _count(outcome, report, status)
+        elif status == 0:
+            outcome.passed = 1
+            lines = outcome.output.splitlines()
+            outcome.notes += [line for line in lines if line.startswith(NOTE)]
+        elif not outcome.failed:
+            outcome.failed = 1
+        return outcome
+
+    def _command(self, layer: Layer, report: Path, in_background: bool) -> list[str]:
+        command = layer.command()
+        if self.has_coverage and layer.name in COVERAGE.after:
+            command[1:1] = ["-m", "coverage", "run"]
+        if layer.is_pytest:
+            command += ["--report-file", str(report), "--basetemp", str(report.with_suffix(""))]
+            command += [f"--timeout={BACKGROUND_TEST_TIMEOUT_S}"] if in_background else []
+            command += self.extra
+        if in_background:
+            command = [*LOWER_PRIORITY, *command]
+        if layer.needs_root and os.geteuid() != 0:
+            kept = ",".join((cleanup.RUN_VARIABLE, "TMPDIR", "CI", "PATH", *PYTHON_VARIABLES))
+            command = ["sudo", "-n", f"--preserve-env={kept},{LAB_VARIABLES}", *command]
+        return command
+
+    def _wait(self, layer: Layer, command: list[str], log: Path, outcome: Outcome) -> int:
+        """Return the exit status; note a program that is missing or too slow as a failure."""
+        if self.is_stopped:
+            outcome.fail("not started: the run was stopped")
+            return 1
+        with log.open("wb") as output:
+            try:
+                child = self._start(command, output)
+            except FileNotFoundError:
+                outcome.fail(f"{command[0]} is not installed")
+                return 127
+        try:
+            return child.wait(timeout=layer.limit_s)
+        except subprocess.TimeoutExpired:
+            outcome.fail(f"ended after its limit of {layer.limit_s:g} s")
+            cleanup.end_politely(child)
+            return child.wait()
+        except KeyboardInterrupt:
+            cleanup.end_politely(child)
+            raise
+        finally:
+            self.running.discard(child)
+            self.reaper.own.discard(child.pid)
+
+    def _start(self, command: list[str], output: IO[bytes]) -> subprocess.Popen[bytes]:
+        with self.reaper.lock:
+            child = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=subprocess.STDOUT,
+                env=self.environment,
+                start_new_session=True,
+            )
+            self.reaper.own.add(child.pid)
+            self.running.add(child)
+        return child
+
+    def stop(self) -> None:
+        """End everything, and start nothing more."""
+        self.is_stopped = True
+        for child in list(self.running):
+            cleanup.end_politely(child)
+        cleanup.end_all(self.mark, keep=set())
+
+    def end_left_over(self) -> list[str]:
+        """End what still runs although its layer has ended; return a line for each."""
+        wanted = {child.pid for child in list(self.running)}
+        return cleanup.end_all(self.mark, keep=wanted, grace_s=ENDING_GRACE_S)
+
+
+def _count(outcome: Outcome, report: Path, status: int) -> None:
+    """Take the counts that tests/support/plugins/report.py wrote."""
+    if not report.exists():
+        if not outcome.failed:
+            outcome.fail(f"pytest ended with status {status} before it could count")
+        return
+    counts = json.loads(report.read_text())
+    outcome.passed += counts["passed"]
+    outcome.failed += len(counts["failed"])
+    outcome.skipped += len(counts["skipped"])
+    outcome.notes += sorted(counts["skipped"].values())
+    if status not in (0, _NO_TESTS) and not outcome.failed:
+        cause = "" if outcome.passed else "it ran no test: "
+        outcome.fail(f"{cause}pytest ended with status {status}")
+
+
+_NO_TESTS: Final = 5
+
+
+def _merge(parts: list[Outcome]) -> Outcome:
+    """Return the outcome of a whole layer; its time is the sum of its parts' times."""
+    whole = Outcome(
+        parts[0].layer,
+        passed=sum(part.passed for part in parts),
+        failed=sum(part.failed for part in parts),
+        skipped=sum(part.skipped for part in parts),
+        seconds=sum(part.seconds for part in parts),
+        notes=[note for part in parts for note in part.notes],
+        output="".join(part.output for part in parts if part.failed),
+    )
+    if whole.passed + whole.failed == 0:
+        whole.fail("it ran no test")
+    return whole
+
+
+def _show(outcome: Outcome) -> None:
+    print(outcome.line(), flush=True)
+    for note in outcome.notes:
+        print(f"  {note}", flush=True)
+    if outcome.failed:
+        print(_framed(outcome), flush=True)
+
+
+def _framed(outcome: Outcome) -> str:
+    name = outcome.layer.name
+    return f"--- {name}: output\n{outcome.output.rstrip()}\n--- {name}: end of output"
+
+
+def _start_order(layer: Layer) -> tuple[bool, bool, float]:
+    """Sort layers that wait for others last, and those for which the soak test waits first."""
+    return bool(layer.after), not layer.needs_root, -layer.usual_s
+
+
+def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
+    """Yield the outcome of every layer, in order, each as soon as it and those before it ended."""
+    has_labs = any(layer.has_labs for layer in layers)
+    futures: dict[str, list[Future[Outcome]]] = {layer.name: [] for layer in layers}
+    with ThreadPoolExecutor(AT_ONCE) as daemon_pool, ThreadPoolExecutor(AT_ONCE) as other_pool:
+
+        def run_in_turn(layer: Layer) -> Outcome:
+            wait([future for name in layer.after for future in futures.get(name, ())])
+            return run.layer(layer, in_background=has_labs and not layer.needs_root)
+
+        try:
+            for layer in sorted(layers, key=_start_order):
+                has_daemons = layer.has_labs or (layer.is_pytest and layer.needs_root)
+                pool = daemon_pool if has_daemons else other_pool
+                futures[layer.name].append(pool.submit(run_in_turn, layer))
+            for parts in futures.values():
+                yield _merge([future.result() for future in parts])
+        except BaseException:
+            run.stop()  # or the pool would wait for what still runs
+            raise
+    if left := run.end_left_over():  # one of them did, and nobody knows which
+        outcome = Outcome(Layer("left running", list))
+        for text in left:
+            outcome.fail(f"left running, now ended: {text}")
+        yield outcome
+
+
+@contextlib.contextmanager
+def machine_lock(layers: list[Layer]) -> Iterator[None]:
+    """Let only one run at a time make namespaces, engines and control groups on this machine."""
+    is_inside_a_run = cleanup.RUN_VARIABLE in os.environ  # whose runner holds the lock
+    if is_inside_a_run or not any(layer.needs_root for layer in layers):
+        yield
+        return
+    lock = os.open(MACHINE_LOCK, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        deadline_s = time.monotonic() + MACHINE_LOCK_WAIT_S
+        is_told = False
+        while not _locked(lock):
+            if not is_told:
+                print(f"waiting for another run of the tests ({MACHINE_LOCK})", flush=True)
+                is_told = True
+            if time.monotonic() > deadline_s:
+                raise SystemExit(f"{MACHINE_LOCK} is still held after {MACHINE_LOCK_WAIT_S:g} s")
+            time.sleep(0.5)
+        yield
+    finally:
+        os.close(lock)
+
+
+def sweep_labs(layers: list[Layer]) -> list[str]:
+    """Take down labs whose owner was killed; return a text for each."""
+    if os.geteuid() != 0 or not any(layer.needs_root for layer in layers):
+        return []
+    return [f"lab {lab_id}" for lab_id in Lab.sweep()]
+
+
+@contextlib.contextmanager
+def labs_in_memory(layers: list[Layer]) -> Iterator[None]:
+    """Keep the hosts' disks on a tmpfs, if there is memory for it and no lab is on the disk.
+
+    An engine flushes the whole file system whenever it unmounts a container. The lab's power cuts
+    lose no cached writes on either file system. Volumes are then on a tmpfs too; with
+    DRAY_LAB_DIR set, the labs stay in that directory.
+    """
+    directory = DEFAULT_STATE_DIRECTORY
+    if not (
+        os.geteuid() == 0
+        and any(layer.has_labs for layer in layers)
+        and state_directory() == directory
+        and psutil.virtual_memory().available >= 2 * LAB_MEMORY_BYTES
+    ):
+        yield
+        return
+    directory.mkdir(mode=0o700, exist_ok=True)
+    if not directory.is_mount() and not any(directory.iterdir()):
+        options = f"size={LAB_MEMORY_BYTES},mode=700"
+        subprocess.run(["mount", "-t", "tmpfs", "-o", options, "labs", directory], check=False)
+    try:
+        yield
+    finally:
+        if directory.is_mount() and not any(directory.iterdir()):
+            subprocess.run(["umount", "--lazy", directory], check=False)
+
+
+def _locked(number: int) -> bool:
+    try:
+        fcntl.flock(number, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
+    """Return the chosen layers, the arguments for pytest, and whether to measure coverage."""
+    own, _, extra = _split(arguments)
+    parser = argparse.ArgumentParser(prog="./dev.sh test", description="Run the layers.")
+    names = list(dict.fromkeys(layer.name for layer in LAYERS))
+    parser.add_argument(
+        "--layer",
+        action="append",
+        type=lambda name: LAYER_ALIASES.get(name, name),
+        choices=names,
+        help="only this; repeatable",
+    )
+    parser.add_argument("--fast", action="store_true", help="static layers, unit and property")
+    parser.add_argument("--static", action="store_true", help="static layers only")
+    parser.add_argument(
+        "--bundle", nargs="?", const="", metavar="FILE", help="run e2e from it (default: build one)"
+    )
+    options = parser.parse_args(own)
+    if options.bundle is not None:
+        if options.layer != ["e2e"]:
+            parser.error("--bundle needs --layer e2e, and no other layer")
+        _choose_bundle(options.bundle)
+    named = set(options.layer or (layer.name for layer in LAYERS if not layer.is_optional))
+    if "upstream" in named:
+        named.add("builds")  # a first build would exceed a test's timeout
+    chosen = [
+        layer
+        for layer in LAYERS
+        if layer.name in named
+        and (not options.fast or layer.is_fast)
+        and (not options.static or layer.is_static)
+    ]
+    return chosen, extra, COVERAGE in chosen
+
+
+def _choose_bundle(name: str) -> None:
+    """Make the labs of this run use a bundle; a new one if `name` is empty."""
+    try:
+        path = Path(name).resolve(strict=True) if name else bundle.build_bundle()
+    except (LabError, OSError) as error:
+        raise SystemExit(f"--bundle: {error}") from error
+    os.environ[bundle.VARIABLE] = str(path)
+    print(f"dray, etcd and restic are those of {path.name}", flush=True)
+
+
+def _split(arguments: list[str]) -> tuple[list[str], str, list[str]]:
+    if "--" not in arguments:
+        return arguments, "", []
+    at = arguments.index("--")
+    return arguments[:at], "--", arguments[at + 1 :]
+
+
+def _interrupted(number: int, _frame: object) -> None:
+    raise KeyboardInterrupt(signal.Signals(number).name)
+
+
+def main(arguments: list[str]) -> int:
+    """Run what the arguments choose; return the exit status."""
+    layers, extra, has_coverage = _options(arguments)
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, _interrupted)
+    cleanup.adopt_orphans()
+    for text in cleanup.end_stale() + cleanup.remove_stale_folders() + sweep_labs(layers):
+        print(f"left by an earlier run, now ended: {text}", flush=True)
+    run = Run(extra, has_coverage=has_coverage)
+    outcomes: list[Outcome] = []
+    status = 130
+    try:
+        with machine_lock(layers), labs_in_memory(layers), run.reaper:
+            for outcome in run_layers(run, layers):
+                outcomes.append(outcome)
+                _show(outcome)
+        status = int(any(outcome.failed for outcome in outcomes) or not outcomes)
+    except KeyboardInterrupt:
+        print("interrupted", flush=True)
+    finally:
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            signal.signal(number, signal.SIG_IGN)  # once is enough: let it end what it started
+        run.stop()
+        sweep_labs(layers)
+        for text in cleanup.remove_folder(run.folder):
+            print(f"unmounted {text}", flush=True)
+    passed, failed = sum(o.passed for o in outcomes), sum(o.failed for o in outcomes)
+    skipped = sum(o.skipped for o in outcomes)
+    print(f"{passed} passed, {failed} failed" + (f", {skipped} skipped" if skipped else ""))
+    return status
+
+
+if __name__ == "__main__":
+    raise SystemExit(main(sys.argv[1:]))

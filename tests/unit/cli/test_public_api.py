@@ -1,0 +1,38 @@
+"""Flags, settings and functions that came after the first release's format stay as well.
+
+`python -m tests.unit.cli.test_public_api` notes what is offered now. Only add to `offered.json`.
+"""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any, Final
+
+from tests.compatibility import surface
+
+KEPT: Final = Path(__file__).with_name("offered.json")
+
+
+def offered() -> dict[str, Any]:
+    """Return what programs and scripts may use today."""
+    return {"commands": surface.command_line(), "library": surface.library()}
+
+
+def test_what_was_offered_is_offered() -> None:
+    """Every function, argument, verb and flag that was noted is there, and called as then."""
+    kept = json.loads(KEPT.read_text("utf-8"))
+    assert list(surface.missing(kept, json.loads(json.dumps(offered())))) == []
+
+
+if __name__ == "__main__":
+    lines = (
+        f"{json.dumps(kind)}: {{\n"
+        + ",\n".join(
+            f" {json.dumps(name)}: {json.dumps(what, sort_keys=True)}"
+            for name, what in sorted(found.items())
+        )
+        + "\n}"
+        for kind, found in offered().items()
+    )
+    KEPT.write_text("{" + ",\n".join(lines) + "}\n", "utf-8")

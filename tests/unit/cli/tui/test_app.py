@@ -1,0 +1,176 @@
+"""The screen in Textual: keys reach the cluster, and its answers the screen."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+
+import pytest
+from textual import events
+from textual.pilot import Pilot
+
+from dray.cli.dashboard.cluster_watch import follow_cluster
+from dray.cli.dashboard.core.locations import PageKind
+from dray.cli.tui.app import ClusterApp
+from dray.cli.tui.core.session import Session
+from dray.clock import ManualClock
+from dray.errors import PermissionDenied
+from dray.views import ListProblemsResponse, Problem
+from tests.support.tui.cluster import HEADER, NOW_S, FakeClient, shop
+
+DEADLINE_S = 20.0
+
+
+class Shown:
+    """A screen that runs without a terminal."""
+
+    def __init__(self, app: ClusterApp, pilot: Pilot, client: FakeClient) -> None:
+        """Drive it."""
+        self.app, self.pilot, self.client = app, pilot, client
+
+    @property
+    def text(self) -> str:
+        """What it shows."""
+        return "\n".join(line.text for line in self.app.canvas.lines)
+
+    async def press(self, keys: str, *expected: str) -> None:
+        """Press keys, and wait until the screen says what is expected."""
+        await self.pilot.press(*keys.split())
+        await self.wait(lambda: all(each in self.text for each in expected))
+
+    async def wait(self, is_so: Callable[[], bool]) -> None:
+        """Wait for a condition; a failure shows the screen."""
+        try:
+            async with asyncio.timeout(DEADLINE_S):
+                while not is_so():
+                    await self.pilot.pause()
+        except TimeoutError:
+            pytest.fail(self.text)
+
+
+@asynccontextmanager
+async def shown(kind: PageKind = PageKind.PROJECTS) -> AsyncIterator[Shown]:
+    """Show the shop's cluster."""
+    session, client = Session(kind=kind), FakeClient(shop())
+    news = asyncio.create_task(follow_cluster(session.cluster, client))  # type: ignore[arg-type]
+    clock = ManualClock(unix_s=NOW_S)
+    app = ClusterApp(session, client, clock=clock)  # type: ignore[arg-type]
+    try:
+        async with app.run_test(size=(80, 24)) as pilot:
+            screen = Shown(app, pilot, client)
+            await screen.press("", "3/3 nodes")
+            yield screen
+    finally:
+        news.cancel()
+        await asyncio.wait([news])
+
+
+async def test_from_a_project_to_an_older_revision() -> None:
+    """The way through services, their history and its differences to the revert."""
+    async with shown() as screen:
+        await screen.press("down enter down down down", "1 unhealthy; revision 3")
+        await screen.press("h", "3 revisions")
+        await screen.press("down enter", "web:1.3")
+        await screen.press("V", "Revert shop/web to revision 2", "image: ")
+        assert not screen.client.calls
+        await screen.press("y", "has the content of 2")
+        assert screen.client.calls == [("revert", "shop", "web", 2)]
+
+
+async def test_logs_are_read_filtered_and_saved(tmp_path) -> None:
+    """Escapes of programs do not reach the terminal."""
+    async with shown() as screen:
+        await screen.press("down l", "following")
+        await screen.press("escape enter down down down l", "web.1", "cannot connect to db")
+        await screen.press("?", "Esc")
+        await screen.press("escape", "72 lines, following")
+        await screen.press("/ b a s k e t enter", "filter: basket")
+        assert "cannot connect" not in screen.text
+        path = tmp_path / "web.log"
+        await screen.press("ctrl+s ctrl+u", "file: ")
+        screen.app.canvas.post_message(events.Paste(str(path)))
+        await screen.press("enter", "Wrote")
+        saved = await asyncio.to_thread(path.read_text)
+        assert saved.count("GET /basket") == 24
+
+
+async def test_a_role_that_may_not_change_is_told_so_instead_of_asked() -> None:
+    """The cluster refuses already to say what the change would do."""
+    async with shown(PageKind.NODES) as screen:
+        await screen.press("D", "Drain n1", "moves from n1 to n2")
+        await screen.press("n", "Nothing was changed")
+        screen.client.refusal = PermissionDenied("eve is a viewer and may not do this")
+        await screen.press("D", "eve is a viewer")
+        assert not screen.client.calls
+
+
+async def test_the_mouse_and_a_restart() -> None:
+    """A click opens a page, a second one what is listed there."""
+    async with shown() as screen:
+        await screen.pilot.click("Canvas", offset=(14, 0))
+        await screen.press("", "5 services")
+        await screen.pilot.double_click("Canvas", offset=(5, 4))
+        await screen.press("S 2 enter", "Scale shop/db from 1 to 2 replicas", "starts on n2")
+        await screen.press("n R", "Restart shop/db", "1 task, replaced")
+        await screen.press("y", "its new tasks are starting")
+        assert screen.client.calls == [("restart", "shop", ["db"])]
+
+
+async def test_what_nodes_and_projects_store() -> None:
+    """Images and volumes of all nodes, secrets and configs by name, and routes."""
+    async with shown(PageKind.IMAGES) as screen:
+        await screen.press("", "3 images", "shop/web", "registry.example/web:0.9")
+        await screen.press("P", "Remove 1 image from 3 nodes", "n1: 1 image")
+        await screen.press("y", "Removed 1 image")
+        assert sorted(screen.client.calls)[0] == ("remove", "n1", "registry.example/web:0.9")
+        await screen.press("X", "need it")
+        await screen.press("9", "shop/data", "512 MiB", "shop/db.1")
+        await screen.press("down X", "shop/db.1 uses shop/data on n2: stop it first")
+        await screen.press("up X", "Remove shop/data", "All their data is lost.")
+        await screen.press("n 0", "https://shop.example.com", "certificate 60 more days")
+        await screen.press("enter", "web.3")
+        await screen.press(": c m enter", "shop/password", "secret", "db", "shop/site")
+
+
+async def test_graphs_of_the_last_hour() -> None:
+    """A node that does not know it is named, and the others are shown."""
+    async with shown(PageKind.SERVICES) as screen:
+        screen.client.older = frozenset({"n3"})
+        await screen.press("down down down down u", "graphs of shop/web", "% now, at most ")
+        await screen.press("", "incomplete: n3 runs an older version", "60 min ago")
+
+
+async def test_jobs_events_and_explanations() -> None:
+    """Jobs say how they went; events come newest first; what is wrong stands beside a service."""
+    async with shown(PageKind.JOBS) as screen:
+        await screen.press("", "shop/backup", "0 3 * * *", "in 23 h", "run 7 ended")
+        await screen.press("c", "next", "exit_code")
+    async with shown(PageKind.EVENTS) as screen:
+        await screen.press("", "is unhealthy", "2 events")
+        await screen.press("enter", "web.3")
+        await screen.press("e", "web.3: the check failed 3 times")
+
+
+async def test_from_a_problem_to_the_previous_logs() -> None:
+    """Every page counts the problems; `p` switches between previous and current logs."""
+    async with shown() as screen:
+        await screen.press("", "1 problem")
+        await screen.press("b", "2 of 3 replicas are ready", "next: dray explain shop/web")
+        await screen.press("p", "previous logs of shop/web", "panic: out of connections")
+        await screen.press("p", "following", "cannot connect to db")
+        await screen.press("escape enter", "web.3", "3 tasks")
+
+
+async def test_the_problem_of_a_job_opens_its_logs(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A scheduled job has no tasks to list."""
+
+    async def list_problems(*_: object, **__: object) -> ListProblemsResponse:
+        return ListProblemsResponse(
+            HEADER, (Problem("job", "shop/web", "shop", "web", "", "run 1"),)
+        )
+
+    monkeypatch.setattr(FakeClient, "list_problems", list_problems)
+    async with shown() as screen:
+        await screen.press("b", "run 1")
+        await screen.press("enter", "logs of shop/web")

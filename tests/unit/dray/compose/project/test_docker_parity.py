@@ -1,0 +1,308 @@
+"""What Docker takes is taken: names of containers, its own networks, options of other mounts."""
+
+from __future__ import annotations
+
+from typing import Final
+
+import pytest
+
+from dray.compose import Loaded
+from dray.model import (
+    BindOptions,
+    GpuRequest,
+    Healthcheck,
+    HealthcheckKind,
+    MountKind,
+    NetworkMode,
+    ServiceKey,
+    ServiceSpec,
+)
+from dray.scheduler.planning.reconcile.data.volumes import volume_name_for_slot
+from tests.support.compose_cases.files import service_of
+from tests.unit.dray.compose.project.loading import loaded
+
+VPN: Final = """\
+services:
+  vpn: {image: vpn, container_name: pia, ports: ["80:80"]}
+  torrent: {image: torrent, %s}
+"""
+
+
+def service(result: Loaded, name: str) -> ServiceSpec:
+    """Return a service by its name."""
+    return next(each for each in result.project.services if each.name == name)
+
+
+@pytest.mark.parametrize("container", ["pia", "my_shop-vpn-1", "my_shop_vpn_1"])
+def test_a_container_of_the_file_is_its_service(container: str) -> None:
+    """`container_name`, or the names that Docker Compose gives; it starts first."""
+    text = VPN if container == "pia" else VPN.replace("container_name: pia, ", "")
+    found = service(loaded(text % f"network_mode: 'container:{container}'"), "torrent")
+    task = found.task
+    assert (task.network_mode, task.network_mode_target) == (NetworkMode.SERVICE, "vpn")
+    assert [each.service for each in found.depends_on] == ["vpn"]
+
+
+def test_other_namespaces_of_a_container() -> None:
+    """`pid` and `ipc` name it in the same way."""
+    found = service(loaded(VPN % "pid: 'container:pia', ipc: 'container:pia'"), "torrent")
+    security = found.task.container.security
+    assert (security.pid_mode, security.ipc_mode) == ("service:vpn", "service:vpn")
+    assert found.task.lenders == ("vpn",)
+
+
+def test_services_that_name_each_other_wait_for_one_only() -> None:
+    """The order that the file gives stays."""
+    text = VPN % "network_mode: 'container:pia'"
+    result = loaded(text.replace("image: vpn,", "image: vpn, depends_on: [torrent],"))
+    assert service(result, "torrent").depends_on == ()
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "services: {web: {image: x, network_mode: host, ports: ['80:80']}}",
+        "services: {web: {image: x, networks: [outside], ports: ['80:80']}}\n"
+        "networks: {outside: {external: true, name: host}}",
+        "services: {web: {image: x, networks: [outside], ports: ['80:80']}}\n"
+        "networks: {outside: {external: {name: host}}}",
+    ],
+    ids=["mode", "network", "older form"],
+)
+def test_the_network_of_the_node(text: str) -> None:
+    """Stack files ask for it by an external network; ports beside it have no effect, as there."""
+    result = loaded(text)
+    found = service(result, "web")
+    assert (found.task.network_mode, found.ports) == (NetworkMode.HOST, ())
+    assert [each.path for each in result.ignored] == ["services.web.ports"]
+
+
+def test_the_network_of_the_node_beside_others() -> None:
+    """A container has one stack: that of the cluster, where its neighbours are."""
+    result = loaded(
+        "services: {web: {image: x, networks: [front, host]}}\n"
+        "networks: {front: {}, host: {external: true, name: host}}"
+    )
+    task = service(result, "web").task
+    assert task.network_mode is NetworkMode.CLUSTER
+    assert [each.network for each in task.networks] == ["front"]
+    assert [each.path for each in result.ignored] == ["services.web.networks.host"]
+
+
+def test_dockers_bridge_is_a_network_of_the_project() -> None:
+    """Its services reach each other, and not those of other networks."""
+    result = loaded(
+        "services: {a: {image: x, network_mode: bridge}, b: {image: x, network_mode: bridge},"
+        " c: {image: x}}"
+    )
+    networks = {
+        each.name: [one.network for one in each.task.networks] for each in result.project.services
+    }
+    assert networks == {"a": ["bridge"], "b": ["bridge"], "c": ["default"]}
+    assert {each.key: each.name for each in result.project.networks} == {
+        "bridge": "my_shop_bridge",
+        "default": "my_shop_default",
+    }
+
+
+def test_the_bridge_of_the_engine_as_an_external_network() -> None:
+    """It is that of `network_mode: bridge`."""
+    result = loaded(
+        "services: {a: {image: x}, b: {image: x, network_mode: bridge}}\n"
+        "networks: {default: {external: true, name: bridge}}"
+    )
+    networks = [each.task.networks[0].network for each in result.project.services]
+    assert networks == ["default", "default"]
+    [network] = result.project.networks
+    assert (network.name, network.external) == ("my_shop_bridge", False)
+
+
+def test_a_network_by_its_name() -> None:
+    """It is the file's own network of that name, or one that was made outside."""
+    result = loaded(
+        "services: {a: {image: x, network_mode: my_shop_back}, b: {image: x, network_mode: proxy},"
+        " c: {image: x, networks: [proxy]}}\nnetworks: {back: {}, proxy: {}}"
+    )
+    names = {each.key: (each.name, each.external) for each in result.project.networks}
+    joined = {
+        each.name: [names[one.network] for one in each.task.networks]
+        for each in result.project.services
+    }
+    assert joined == {
+        "a": [("my_shop_back", False)],
+        "b": [("proxy", True)],
+        "c": [("my_shop_proxy", False)],
+    }
+
+
+def test_what_only_a_service_that_is_off_needs() -> None:
+    """Whoever does not turn a tunnel on has no token for it; what is used has to be there."""
+    text = (
+        "services: {web: {image: x, secrets: [%s]},"
+        " tunnel: {image: x, profiles: [t], secrets: [b]}}"
+        "\nsecrets: {a: {file: ./a}, b: {environment: TOKEN}}\nconfigs: {c: {file: ./c}}"
+    )
+    result = loaded(text % "a", a="1")
+    assert [each.key for each in result.project.secrets] == ["a"]
+    assert result.project.configs == ()
+    assert [each.path for each in result.ignored] == ["secrets.b.environment", "configs.c.file"]
+    refused = loaded(text % "b", is_whole=False, a="1").refusals
+    assert [each.path for each in refused] == ["secrets.b.environment"]
+
+
+def test_volumes_from_another_service() -> None:
+    """They are those that the other one has, also from a third; its own mounts win."""
+    result = loaded(
+        "services:\n"
+        "  web: {image: x, volumes_from: ['app:ro'], volumes: ['/own:/etc/app']}\n"
+        "  app: {image: x, volumes_from: [files], volumes: ['/conf:/etc/app', '/run/a:/a']}\n"
+        "  files: {image: x, volumes: ['data:/data']}\n"
+        "volumes: {data: {}}"
+    )
+    mounts = service(result, "web").task.container.mounts
+    assert [(each.source, each.target, each.read_only) for each in mounts] == [
+        ("/own", "/etc/app", False),
+        ("/run/a", "/a", True),
+        ("data", "/data", True),
+    ]
+
+
+def test_the_socket_of_the_engine() -> None:
+    """`use_api_socket` is a mount, once."""
+    result = loaded("services: {web: {image: x, use_api_socket: true}}")
+    container = service(result, "web").task.container
+    assert [each.target for each in container.mounts] == ["/var/run/docker.sock"]
+    assert not container.security.use_api_socket
+
+
+def test_labels_of_a_named_volume() -> None:
+    """`name:/path:Z` labels the volume's files."""
+    result = loaded("services: {web: {image: x, volumes: ['data:/data:ro,Z']}}\nvolumes: {data: }")
+    [mount] = service(result, "web").task.container.mounts
+    assert (mount.kind, mount.read_only) == (MountKind.VOLUME, True)
+    assert mount.bind == BindOptions(selinux="Z")
+
+
+def test_options_of_another_kind_of_mount() -> None:
+    """They have no effect, as in Docker Compose."""
+    result = loaded(
+        "services: {web: {image: x, volumes: [{type: volume, source: data, target: /data,"
+        " bind: {propagation: shared}}]}}\nvolumes: {data: }"
+    )
+    [mount] = service(result, "web").task.container.mounts
+    assert mount.bind is None
+    assert [each.path for each in result.ignored] == ["services.web.volumes[0].bind.propagation"]
+
+
+def test_an_address_in_an_external_network() -> None:
+    """Its subnet is not in this file."""
+    result = loaded(
+        "services: {web: {image: x, networks: {proxy: {ipv4_address: 172.20.0.5}}}}\n"
+        "networks: {proxy: {external: true}}"
+    )
+    assert service(result, "web").task.networks[0].ipv4_address == "172.20.0.5"
+
+
+@pytest.mark.parametrize("deploy", ["mode: global", "replicas: 3"])
+def test_a_container_name_of_several_containers(deploy: str) -> None:
+    """`docker stack deploy` takes it; here it is a further name of the service."""
+    text = f"services: {{web: {{image: x, container_name: exporter, deploy: {{{deploy}}}}}}}"
+    assert service(loaded(text), "web").task.container_name == "exporter"
+
+
+def test_one_port_of_nodes_for_two_services() -> None:
+    """They run on different nodes, as in a Swarm."""
+    port = "{target: 80, published: 80, mode: host}"
+    result = loaded(
+        f"services: {{a: {{image: x, ports: [{port}]}}, b: {{image: x, ports: [{port}]}}}}"
+    )
+    assert [len(each.ports) for each in result.project.services] == [1, 1]
+    with pytest.raises(AssertionError):
+        loaded(f"services: {{a: {{image: x, ports: [{port}]}}, b: {{image: x, ports: ['80:80']}}}}")
+
+
+def test_more_is_reserved_than_the_limit_allows() -> None:
+    """Nobody is harmed by a node that keeps some room."""
+    resources = "{limits: {cpus: '0.5'}, reservations: {cpus: '1'}}"
+    result = loaded(f"services: {{web: {{image: x, deploy: {{resources: {resources}}}}}}}")
+    assert service(result, "web").task.reservations.cpu_millis == 1000
+
+
+@pytest.mark.parametrize(
+    ("told", "count"), [("count: all", 1), ("device_ids: ['0', '3']", 2), ("count: 2", 2)]
+)
+def test_gpus_are_counted(told: str, count: int) -> None:
+    """Nodes have different ones, so a container gets as many as the file names."""
+    result = loaded(f"services: {{web: {{image: x, gpus: [{{{told}}}]}}}}")
+    reservations = service(result, "web").task.reservations
+    assert reservations.gpu == GpuRequest(count=count)
+    assert reservations.devices[0].device_ids == ()
+    told_of = ["services.web.gpus[0].count"] if "all" in told else []
+    assert [each.path for each in result.ignored] == told_of
+
+
+def test_a_health_check_of_several_texts() -> None:
+    """The shell takes the first one for the command, and so does Docker."""
+    result = loaded(
+        "services: {db: {image: x, healthcheck: {test: [CMD-SHELL, pg_isready, -U, postgres]}}}"
+    )
+    check = service(result, "db").task.container.healthcheck
+    assert check == Healthcheck(HealthcheckKind.SHELL, ("pg_isready",))
+    assert [each.path for each in result.ignored] == ["services.db.healthcheck.test[2]"]
+
+
+def test_a_seccomp_profile_is_read_here() -> None:
+    """The engine takes its text; nodes do not have the file."""
+    text = "services: {web: {image: x, security_opt: ['seccomp=profile', 'seccomp:unconfined']}}"
+    found = service(loaded(text, profile='{"defaultAction": "SCMP_ACT_LOG"}'), "web")
+    options = found.task.container.security.security_opt
+    assert options == ('seccomp={"defaultAction":"SCMP_ACT_LOG"}', "seccomp:unconfined")
+    for files in ({}, {"profile": "no JSON"}):
+        refused = loaded(text, is_whole=False, **files).refusals
+        assert [each.path for each in refused] == ["services.web.security_opt[0]"]
+
+
+def test_a_host_without_an_address_in_a_stack() -> None:
+    """Swarm goes without it: mostly it is the rest of a list whose key is a comment."""
+    text = "services:\n  web:\n    image: x\n    deploy: {}\n    extra_hosts:\n"
+    text += "      - db:10.0.0.1\n      - CAP_SYS_TIME\n"
+    result = loaded(text)
+    assert service(result, "web").task.container.extra_hosts == (("db", "10.0.0.1"),)
+    (warning,) = result.warnings
+    assert str(warning.position).endswith("compose.yaml:7:9")
+
+
+def test_a_host_in_a_variable_is_shown() -> None:
+    """Without interpolation nobody knows yet whether it lacks an address."""
+    text = "services: {web: {image: x, deploy: {}, extra_hosts: ['${GW}']}}"
+    assert service_of(text, interpolate=False)["extra_hosts"] == ["${GW}"]
+
+
+APART: Final = """\
+services:
+  etcd:
+    image: x
+    volumes: ["data:/data"]
+    deploy: {replicas: %d, placement: {max_replicas_per_node: 1}}
+%s
+volumes: {data: }
+"""
+
+
+def test_replicas_on_nodes_of_their_own_have_volumes_of_their_own() -> None:
+    """The first has the name that it has when it is alone: growing leaves its data in place."""
+    (alone,) = loaded(APART % (1, "")).project.volumes
+    result = loaded(APART % (3, ""))
+    (volume,) = result.project.volumes
+    found = service(result, "etcd")
+    assert found.task.container.placeholders
+    key = ServiceKey("my_shop", "etcd")
+    names = [volume_name_for_slot(volume.name, key, found, slot) for slot in (1, 2, 3)]
+    assert names == [alone.name, f"{alone.name}-2", f"{alone.name}-3"]
+
+
+def test_replicas_apart_cannot_share_data_with_another_service() -> None:
+    """It is on one node."""
+    backup = "  backup: {image: x, volumes: ['data:/data']}"
+    (refused,) = loaded(APART % (3, backup), is_whole=False).refusals
+    assert refused.path == "services.etcd.deploy.placement.max_replicas_per_node"

@@ -1,0 +1,47 @@
+"""Runs the agent and its task steps on the fake engine."""
+
+from __future__ import annotations
+
+import itertools
+from pathlib import Path
+
+from dray.model import ImageOptions, ProjectParts, PullPolicy
+from dray.node.agent.core.container_request import AttemptSpec
+from dray.node.runtime.interface import LogStream
+from tests.support.clusters.node_agent import CLUSTER, IMAGE, Rig, a_task, an_entry
+from tests.support.fakes.engine import FakeEngine, FakeProgram
+from tests.support.fakes.runtime import FakeRuntime
+
+CRASHES = ("crash",)
+ENDS = ("end",)
+FAILS_HOOK = ("hook",)
+SICK = ("check",)
+PROGRAMS: dict[tuple[str, ...], FakeProgram] = {
+    CRASHES: FakeProgram(exit_code=3),
+    ENDS: FakeProgram(exit_code=0),
+    FAILS_HOOK: FakeProgram(exit_code=2),
+    SICK: FakeProgram(exit_code=22, output=((LogStream.STDERR, b"HTTP 502\nBad Gateway"),)),
+}
+
+
+class FakeRig(Rig):
+    """A machine with the fake engine and one image."""
+
+    def __init__(self, folder: Path) -> None:
+        seconds = itertools.count(1_700_000_000)
+        self.engine = FakeEngine(lambda: float(next(seconds)), images=[IMAGE], programs=PROGRAMS)
+        super().__init__(folder, lambda: FakeRuntime(self.engine))
+
+
+def running(rig: FakeRig) -> list[str]:
+    """Return the names of the containers that run."""
+    return sorted(c.seen().name for c in rig.engine.containers.values() if c.is_running)
+
+
+PINNED = "example.com/app:latest@sha256:" + "1" * 64
+
+
+def a_work(policy: PullPolicy = PullPolicy.MISSING) -> AttemptSpec:
+    """Return an attempt with the pinned image."""
+    entry = an_entry(image=ImageOptions(PINNED, pull_policy=policy))
+    return AttemptSpec(CLUSTER, "n1", a_task(), entry, ProjectParts("shop"), 1)
