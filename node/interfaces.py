@@ -268,8 +268,12 @@ class ViewSource(Protocol):
 class Discovery(ViewSource, Protocol):
     """Gossip: what the other nodes publish, and this node's own facts."""
 
-    def publish_service(self, service: ServiceKey, facts: ServiceFacts | None) -> None:
-        """Publish this node's endpoints of a service; None: it has no task of it any more."""
+    def publish_service(self, service: ServiceKey, facts: ServiceFacts | None) -> str:
+        """Publish this node's endpoints of a service; None: it has no task of it any more.
+
+        Returns:
+            The limit that they exceed, so that the earlier value stands; empty: none.
+        """
         ...
 
     def publish_fact(self, name: str, value: bytes | None) -> None:

@@ -88,8 +88,9 @@ def parse_service_request(
         raise _make_invalid_request_error(loaded.problems)
     if loaded.refusals:
         raise _make_invalid_request_error(loaded.refusals)
+    services = tuple(item.with_explicit_updates() for item in loaded.project.services)
     return ServiceRequest(
-        _to_partial_project(loaded.project, spec, names),
+        _to_partial_project(dataclasses.replace(loaded.project, services=services), spec, names),
         tuple(map(_format_problem, loaded.ignored)),
     )
 
@@ -204,7 +205,7 @@ def apply_service_changes(
     if service.task.container.image.reference != current.task.container.image.reference:
         service = dataclasses.replace(service, image_pin=None)
     update = dataclasses.replace(service.update, prefers_rollback=False)  # the API reports "pause"
-    services = (dataclasses.replace(service, update=update),)
+    services = (dataclasses.replace(service, update=update).with_explicit_updates(),)
     project = dataclasses.replace(wanted.project, services=services)
     return dataclasses.replace(wanted, project=project)
 

@@ -8,10 +8,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dray import views
 from dray.api.v1 import cluster_pb2, spec_pb2
-from dray.client.base import ClientCore
+from dray.client.unary import UnaryCalls, Write
 from dray.convert import MESSAGE_BYTES_MAX, SERVICE_SPEC_BYTES_MAX, from_proto, to_proto
-from dray.convert.wire import PROJECT_BYTES_MAX, PROJECT_CHUNK_BYTES, service_too_large_error
-from dray.errors import ResourceExhausted
+from dray.convert.wire import (
+    PROJECT_BYTES_MAX,
+    PROJECT_CHUNK_BYTES,
+    service_too_large_error,
+)
+from dray.errors import InvalidRequest, ResourceExhausted
 
 if TYPE_CHECKING:
     from dray.model import ProjectSpec, ServiceSpec
@@ -81,8 +85,30 @@ def _environment_bytes(service: ServiceSpec) -> int:
     return sum(len(variable.name) + len(variable.value or "") for variable in variables)
 
 
-class ChunkedProjectCalls(ClientCore):
+class ChunkedProjectCalls(UnaryCalls):
     """The client calls that transfer a project in chunks."""
+
+    async def _apply_project(self, requests: list[Any], write: Write) -> views.ApplyProjectResponse:
+        """Apply a project. Schedulers that refuse its update defaults as unknown use their own."""
+        try:
+            return await self._send_project(requests, write)
+        except InvalidRequest as error:
+            # Only the message tells: during an upgrade, the next call may reach a newer scheduler.
+            if "UpdatePolicy has a field" not in str(error):
+                raise
+        for part in (requests[0].project, *requests[1:]):
+            for policy in (p for spec in part.services for p in (spec.update, spec.rollback)):
+                policy.ClearField("has_default_order")
+                policy.ClearField("has_default_monitor")
+        return await self._send_project(requests, write)
+
+    async def _send_project(self, requests: list[Any], write: Write) -> views.ApplyProjectResponse:
+        if len(requests) == 1:
+            return await self._call_write(requests[0], write, views.ApplyProjectResponse)
+        if write.stop_grace_s is not None:
+            await self._require_stop_options()
+        requests[0].write.CopyFrom(self._encode_write_options(write))
+        return await self._apply_project_in_chunks(requests)
 
     async def _apply_project_in_chunks(self, requests: list[Any]) -> views.ApplyProjectResponse:
         """Apply a project in chunks; `requests` come from `split_into_apply_requests`."""

@@ -369,7 +369,13 @@ def _export_deploy(service: ServiceSpec) -> _Config:
 
 
 def _export_update_policy(policy: UpdatePolicy) -> _Config:
-    return _hyphenate_enum_values(_export_fields(policy, "prefers_rollback"), "order")
+    flags = ("prefers_rollback", "has_default_order", "has_default_monitor")
+    exported = _export_fields(policy, *flags)
+    if not policy.has_default_order:
+        exported["order"] = _export_value(policy.order)
+    if not policy.has_default_monitor:
+        exported["monitor"] = _export_value(policy.monitor_s, "monitor_s")
+    return _hyphenate_enum_values(exported, "order")
 
 
 def _export_resources(task: TaskTemplate) -> _Config:
@@ -392,6 +398,8 @@ def _export_resources(task: TaskTemplate) -> _Config:
 
 def _export_extensions(extensions: ServiceExtensions) -> _Config:
     exported = _export_fields(extensions, "affinities", "run", "has_swarm_defaults", "member_set")
+    if exported.pop("skips_port_check", False):
+        exported["wait_for_ports"] = False
     if "preempt" in exported:  # needs an explicit priority
         exported["priority"] = extensions.priority
     for key, is_anti in (("affinity", False), ("anti_affinity", True)):

@@ -8,6 +8,8 @@ from typing import Protocol, TextIO
 
 from dray.errors import UsageError
 
+DEFAULT_TIMEOUT_S = 300.0
+
 
 @dataclass(frozen=True, slots=True)
 class DeployOptions:
@@ -22,7 +24,7 @@ class DeployOptions:
     dry_run: bool = False
     remove_orphans: bool = False
     force_recreate: bool = False
-    timeout_s: float = 300.0
+    timeout_s: float = DEFAULT_TIMEOUT_S
     recreate_deps: bool = False
     no_recreate: bool = False
     quiet_build: bool = False

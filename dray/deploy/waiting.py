@@ -7,8 +7,10 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from dray.deploy.options import DEFAULT_TIMEOUT_S
 from dray.deploy.rollout.progress import RolloutTracker, WaitOutcome
 from dray.errors import DrayError, Unavailable
+from dray.model import PORT_TIMEOUT_S
 from dray.views import ChangeKind, ServiceChange, WatchKind
 
 if TYPE_CHECKING:
@@ -43,14 +45,26 @@ async def wait_with_timeout(
     show: Callable[[list[str]], None],
     timeout_s: float,
 ) -> WaitOutcome:
-    """Return the outcome, or `PENDING` after the timeout, which a canary's pauses extend."""
-    started_s = asyncio.get_running_loop().time()
+    """Return the outcome, or `PENDING` after the timeout, which a canary's pauses extend.
+
+    The default timeout also pauses while a task has yet to listen, which its node limits.
+    """
+    loop = asyncio.get_running_loop()
+    deadline_at_s = loop.time() + timeout_s
+    paused_at_s: float | None = None
     try:
         async with asyncio.timeout(timeout_s) as limit:
 
             def on_progress(lines: list[str]) -> None:
+                nonlocal deadline_at_s, paused_at_s
                 show(lines)
-                limit.reschedule(started_s + timeout_s + progress.total_canary_pause_s())
+                is_paused = timeout_s == DEFAULT_TIMEOUT_S and progress.awaits_ports()
+                if is_paused and paused_at_s is None:
+                    paused_at_s = loop.time()
+                elif not is_paused and paused_at_s is not None:
+                    deadline_at_s, paused_at_s = deadline_at_s + loop.time() - paused_at_s, None
+                extra_s = progress.total_canary_pause_s() + (PORT_TIMEOUT_S if is_paused else 0.0)
+                limit.reschedule(deadline_at_s + extra_s)
 
             return await wait_for_outcome(client, project, progress, on_progress)
     except TimeoutError:

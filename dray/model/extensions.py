@@ -316,6 +316,7 @@ class ServiceExtensions:
         has_swarm_defaults: The Docker API created it, so an absent `on_unhealthy` means
             RESTART_AT_ONCE. Not compared: `dray up` of the same file changes nothing.
         member_set: None: the cluster recognizes sets by their programs and data.
+        skips_port_check: A task without a health check serves as soon as it starts.
     """
 
     singleton: bool = False
@@ -342,6 +343,7 @@ class ServiceExtensions:
     on_unhealthy: UnhealthyAction | None = None
     has_swarm_defaults: bool = field(default=False, compare=False)
     member_set: SetOptions | None = None
+    skips_port_check: bool = False
 
     @property
     def unhealthy_action(self) -> UnhealthyAction | None:

@@ -140,6 +140,10 @@ class UpdatePolicy:
         order: Stop first or start first.
         prefers_rollback: The Compose file has no `failure_action`, so a service without data is
             rolled back instead of paused. Not compared: it alone makes no new revision.
+        has_default_order: The Compose file has no `order`, so the successor starts first where that
+            is safe. Not compared.
+        has_default_monitor: The Compose file has no `monitor`, so only the first new task must
+            outlive it. Not compared.
     """
 
     parallelism: int = 1
@@ -149,6 +153,8 @@ class UpdatePolicy:
     failure_ratio_max: float = 0.0
     order: UpdateOrder = UpdateOrder.STOP_FIRST
     prefers_rollback: bool = field(default=False, compare=False)
+    has_default_order: bool = field(default=False, compare=False)
+    has_default_monitor: bool = field(default=False, compare=False)
 
 
 class ConstraintOp(enum.Enum):
@@ -407,6 +413,14 @@ class ServiceSpec:
     def scaled(self, replicas: int) -> ServiceSpec:
         """Return it with another number of replicas."""
         return replace(self, mode=replace(self.mode, replicas=replicas))
+
+    def with_explicit_updates(self) -> ServiceSpec:
+        """Return it as if its file had set `order` and `monitor`, to Swarm's defaults."""
+        update, rollback = (
+            replace(policy, has_default_order=False, has_default_monitor=False)
+            for policy in (self.update, self.rollback)
+        )
+        return replace(self, update=update, rollback=rollback)
 
     def has_pin_of(self, other: ServiceSpec) -> bool:
         """Return whether the pins of two revisions mean the same image, given the same tag."""

@@ -16,7 +16,14 @@ from dray.model.ports import PublishedPort
 from dray.model.project import NetworkSpec, VolumeSpec
 from dray.model.resources import ContainerLimits
 from dray.model.service import Dependency, TaskTemplate
-from dray.model.task import Epoch, ServiceKey, ServiceRevision, SlotKey, StoreRevision
+from dray.model.task import (
+    Epoch,
+    ExpectedPorts,
+    ServiceKey,
+    ServiceRevision,
+    SlotKey,
+    StoreRevision,
+)
 from dray.model.values import StringMap
 from dray.names import ClusterId, NodeId, TaskId
 
@@ -103,6 +110,8 @@ class TaskSpecEntry:
         unavailable_max: Unhealthy replicas that restart at a time; None or 0: one.
         has_ingress: The cluster's proxies send it requests.
         is_attached: Its container starts once a client has attached.
+        route_ports: The container ports of its routes, ascending.
+        expected_ports: None: its ports are not checked.
     """
 
     service: ServiceKey
@@ -122,6 +131,8 @@ class TaskSpecEntry:
     unavailable_max: int | None = None
     has_ingress: bool = False
     is_attached: bool = False
+    route_ports: tuple[int, ...] = ()
+    expected_ports: ExpectedPorts | None = None
 
     @property
     def has_project_image(self) -> bool:

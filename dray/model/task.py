@@ -14,15 +14,18 @@ from dray.names import TaskId
 __all__ = [
     "ASLEEP_UNTIL_UNIX_S",
     "NO_EPOCH",
+    "PORT_TIMEOUT_S",
     "TERMINAL_ATTEMPT_STATES",
     "AttemptReport",
     "AttemptState",
     "Epoch",
+    "ExpectedPorts",
     "Health",
     "ServiceKey",
     "ServiceRevision",
     "SlotKey",
     "StoreRevision",
+    "TaskPorts",
     "TaskUsage",
 ]
 
@@ -53,6 +56,9 @@ class Epoch:
 
 ASLEEP_UNTIL_UNIX_S: Final = 253_370_764_800.0
 """The next attempt time of a task scaled to zero: the year 9999, unless a client connects."""
+
+PORT_TIMEOUT_S: Final = 900.0
+"""How long a task without a health check may take to listen, before it counts as unhealthy."""
 
 NO_EPOCH: Final = Epoch(0, 0)
 """Below every real term."""
@@ -134,6 +140,43 @@ class Health(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class TaskPorts:
+    """The TCP ports of a running container.
+
+    Attributes:
+        listening: The ports that it opened while it started and still listens on, ascending.
+        missing: The ports that its clients need and it does not listen on, ascending.
+        is_server: It listens on a port of its routes, its file or its image, and none is missing.
+        startup_s: How long after its start it became a server.
+    """
+
+    listening: tuple[int, ...] = ()
+    missing: tuple[int, ...] = ()
+    is_server: bool = False
+    startup_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class ExpectedPorts:
+    """What the tasks of a service were seen to listen on, and is expected of their successors.
+
+    Attributes:
+        listening: The ports that all its servers listened on, ascending.
+        startup_s: How long the fastest of them needed to start.
+        allows_standby: Some replicas do not listen while another one does.
+    """
+
+    listening: tuple[int, ...] = ()
+    startup_s: float = 0.0
+    allows_standby: bool = False
+
+    @property
+    def standby_after_s(self) -> float:
+        """The age at which a replica that does not listen is no longer merely slow."""
+        return 15.0 + 2 * self.startup_s
+
+
+@dataclass(frozen=True, slots=True)
 class AttemptReport:
     """A node's report on the newest attempt of one task; (attempt, state) only increases.
 
@@ -141,7 +184,8 @@ class AttemptReport:
         task_id: The task.
         attempt: Number of the container run, from 1.
         state: Its state.
-        health: Its health check status.
+        health: Its health check status. Without a check it is STARTING, and later UNHEALTHY, while
+            a port is missing.
         container_id: Docker's id; empty before CREATING is done.
         address: IPv4 address in the cluster's range; empty without one.
         address6: IPv6 address; empty without one.
@@ -159,6 +203,7 @@ class AttemptReport:
             (`dray.cluster.crash_loops`). Empty: the last run was healthy, or the node is older.
         interruption: Why dray or a reboot ended its last container; empty: it ended by itself.
         awaits_successor: Its node has not begun an ordered stop, because the successor may be lost.
+        ports: None: it does not run, or its ports are not measured.
     """
 
     task_id: TaskId
@@ -179,6 +224,14 @@ class AttemptReport:
     short_runs_s: tuple[float, ...] = ()
     interruption: str = ""
     awaits_successor: bool = False
+    ports: TaskPorts | None = None
+
+    @property
+    def awaits_ports(self) -> bool:
+        """Whether it does not serve because a port is missing, and is no standby."""
+        return (
+            self.ports is not None and bool(self.ports.missing) and self.health is not Health.NONE
+        )
 
     @property
     def is_asleep(self) -> bool:

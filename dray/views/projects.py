@@ -408,6 +408,8 @@ class Service:
         unpublished_nodes: Ready nodes that refuse one of its ports in ingress mode, or have not
             confirmed them.
         estimate: What one task needs; None: the scheduler is older.
+        awaits_ports: Whether a task without a health check has yet to listen on a port that its
+            clients need.
     """
 
     record: ServiceRecord
@@ -421,6 +423,7 @@ class Service:
     blocked_reason: str = ""
     unpublished_nodes: int = 0
     estimate: ResourceEstimate | None = None
+    awaits_ports: bool = False
 
 
 @dataclass(frozen=True, slots=True)

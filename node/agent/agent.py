@@ -66,6 +66,7 @@ from dray.node.agent.logs.archiver import LogArchiver
 from dray.node.agent.logs.core import LogRetention
 from dray.node.agent.logs.reader import LogReader, NodeLogs
 from dray.node.agent.logs.sources import LogReaderCounts
+from dray.node.agent.port_monitor import PortMonitor, PortProbe
 from dray.node.agent.scale_to_zero import ScaleToZeroController
 from dray.node.agent.shutdown import stop_all_containers
 from dray.node.agent.singletons import NullGuard, SingletonGuard, SingletonLeaseManager
@@ -164,6 +165,7 @@ class AgentDependencies:
     """None: the node has no storage pool."""
     has_stalled: Callable[[], bool] = bool
     memory_kills: MemoryKills | None = None
+    port_probe: PortProbe | None = None
 
 
 class Agent:
@@ -556,7 +558,7 @@ class Agent:
         await self.pauses.wait_until_thawed(
             [other.container_id for other in states if other.state is AttemptState.STOPPING]
         )
-        if state.health is Health.STARTING:
+        if state.ports.apply_to_endpoint(state.health) is Health.STARTING:
             return is_service_ready(discovery.view(), service)
         await discovery.wait_until_propagated(service)
         if not is_service_ready(discovery.view(), service):
@@ -611,6 +613,7 @@ class Agent:
                 group.create_task(self._resync_periodically(), name="resync")
                 group.create_task(self._recheck_excused_containers(), name="excused health")
                 group.create_task(self._unhealthy_tasks.run(), name="unhealthy tasks")
+                group.create_task(self._monitor_ports(), name="ports")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
                 group.create_task(self.volume_remover.run(self.cluster_id), name="volumes")
@@ -618,6 +621,11 @@ class Agent:
                 await asyncio.get_running_loop().create_future()
             finally:
                 self._task_group = None
+
+    async def _monitor_ports(self) -> None:
+        parts = self._parts
+        monitor = PortMonitor(self.tasks, parts.runtime, parts.port_probe, parts.clock, parts.log)
+        await monitor.run(lambda state: self.get_attempt_spec(state).spec_entry)
 
     def _make_unhealthy_task_controller(self) -> UnhealthyTaskController:
         return UnhealthyTaskController(
@@ -946,6 +954,7 @@ class Agent:
             if (peer_state := self._state_for_peers(state)) is not None
         )
         self._publisher.publish(self.assigned, states, serving, self._departed.values())
+        self.tasks.set_publication_errors(self._publisher.errors)
 
     def _state_for_peers(self, state: TaskState) -> TaskState | None:
         """Return a task as peers see it; None: it has no endpoint."""

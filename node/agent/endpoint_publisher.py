@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from dray.model import ServiceFacts, ServiceKey
+from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.published_endpoints import (
@@ -32,6 +33,8 @@ class EndpointPublisher:
         self._facts: dict[ServiceKey, ServiceFacts] = {}
         self._assigned: AssignedTasks | None = None
         self._inputs: object = None
+        self.errors: dict[TaskId, str] = {}
+        """Why the endpoints of these tasks are not published as they are."""
 
     def publish(
         self,
@@ -58,7 +61,14 @@ class EndpointPublisher:
         for service in self._facts.keys() - facts.keys():
             self._discovery.publish_service(service, None)
             del self._facts[service]
+        self.errors = {}
         for service, fact in facts.items():
-            if self._facts.get(service) != fact:
-                self._discovery.publish_service(service, fact)
+            if (published := self._facts.get(service)) == fact:
+                continue
+            if error := self._discovery.publish_service(service, fact):
+                unpublished = set(fact.endpoints).difference(
+                    published.endpoints if published else ()
+                )
+                self.errors |= {endpoint.task_id: error for endpoint in unpublished}
+            else:
                 self._facts[service] = fact

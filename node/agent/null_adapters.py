@@ -163,12 +163,13 @@ class NullDiscovery:
         await asyncio.get_running_loop().create_future()
         return EmptyView()
 
-    def publish_service(self, service: ServiceKey, facts: ServiceFacts | None) -> None:
+    def publish_service(self, service: ServiceKey, facts: ServiceFacts | None) -> str:
         """Record it."""
         self.services.pop(service, None)
         if facts is not None:
             self.services[service] = facts
         self.changed.notify()
+        return ""
 
     def publish_fact(self, name: str, value: bytes | None) -> None:
         """Record it."""

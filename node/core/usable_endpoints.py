@@ -3,7 +3,7 @@
 The same rule holds for DNS answers, VIPs and published ports. Every endpoint has a *status*; only
 those with the best status present are used, so there is an answer as long as anything runs:
 
-1. ready: healthy or without a check, not draining, its node alive;
+1. ready: healthy, or listening if it has no check; not draining, its node alive;
 2. the same on a node that is suspect or stalled (its kernel may still respond), or whose
    daemon alone is down (containers outlive it);
 3. not ready: starting, unhealthy or draining: a last resort;
@@ -40,6 +40,7 @@ from dray.names import TaskId
 
 WEIGHTED_ENTRIES_MAX: Final = 1_000  # entries in a weighted list
 NO_TRAFFIC_REASON: Final = "its revision gets no traffic"
+STARTING_REASON: Final = "starting"
 OTHER_ZONE_REASON: Final = "in another zone"
 TRAFFIC_SHARE_ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enough for 5 %
 
@@ -101,7 +102,7 @@ def classify_endpoint(view: EndpointView) -> tuple[EndpointStatus, str]:
     if endpoint.draining:
         return EndpointStatus.NOT_READY, "draining"
     if endpoint.health is Health.STARTING:
-        return EndpointStatus.NOT_READY, "starting"
+        return EndpointStatus.NOT_READY, STARTING_REASON
     if endpoint.health is Health.UNHEALTHY:
         return EndpointStatus.NOT_READY, "unhealthy"
     if endpoint.share == 0:

@@ -27,6 +27,7 @@ from dray.node.dns.service import NodeDns
 from dray.node.fence.fence import Fence
 from dray.node.guard.guard import Guard
 from dray.node.interfaces import Discovery, NodeNetwork
+from dray.node.network.linux.container_sockets import SocketProbe
 from dray.node.resources.gpus import NvidiaGpus
 from dray.node.resources.memory_kills import MemoryKills
 from dray.node.resources.monitor import HostMonitor
@@ -111,6 +112,7 @@ def make_agent(
         prepare_volumes=prepare_volumes,
         has_stalled=host.faults.has_stalled,
         memory_kills=host.memory_kills,
+        port_probe=SocketProbe(),
     )
     retention = LogRetention(settings.log_retention_s, settings.log_archive_size)
     return Agent(

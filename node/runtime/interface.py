@@ -167,6 +167,7 @@ class Container:
         failed_checks_unix_s: Start and end of the health checks that make it UNHEALTHY. Those that
             the engine no longer lists are estimated, as one span.
         has_memory_limit: Whether its memory is limited.
+        exposed_ports: Those of its image and its host ports, such as "80/tcp".
     """
 
     container_id: str
@@ -188,6 +189,7 @@ class Container:
     has_task_scoped_volumes: bool = False
     failed_checks_unix_s: tuple[tuple[float, float], ...] = ()
     has_memory_limit: bool = False
+    exposed_ports: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

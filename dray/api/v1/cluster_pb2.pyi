@@ -2246,6 +2246,7 @@ class Service(_message.Message):
     BLOCKED_REASON_FIELD_NUMBER: _builtins.int
     UNPUBLISHED_NODES_FIELD_NUMBER: _builtins.int
     ESTIMATE_FIELD_NUMBER: _builtins.int
+    AWAITS_PORTS_FIELD_NUMBER: _builtins.int
     desired: _builtins.int
     """Slots asked for; of a global service, nodes that fit."""
     is_converged: _builtins.bool
@@ -2265,6 +2266,8 @@ class Service(_message.Message):
     """
     unpublished_nodes: _builtins.int
     """Ready nodes that refuse one of its ports in ingress mode, or have not confirmed them."""
+    awaits_ports: _builtins.bool
+    """Whether a task without a health check has yet to listen on a port that its clients need."""
     @_builtins.property
     def record(self) -> _state_pb2.ServiceRecord:
         """The revision asked for."""
@@ -2299,10 +2302,11 @@ class Service(_message.Message):
         blocked_reason: _builtins.str = ...,
         unpublished_nodes: _builtins.int = ...,
         estimate: Global___ResourceEstimate | None = ...,
+        awaits_ports: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["estimate", b"estimate", "record", b"record", "rollout", b"rollout"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocked_reason", b"blocked_reason", "desired", b"desired", "estimate", b"estimate", "failed", b"failed", "is_converged", b"is_converged", "problems", b"problems", "record", b"record", "rollout", b"rollout", "slots", b"slots", "unpublished_nodes", b"unpublished_nodes", "watched_until_unix_s", b"watched_until_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_ports", b"awaits_ports", "blocked_reason", b"blocked_reason", "desired", b"desired", "estimate", b"estimate", "failed", b"failed", "is_converged", b"is_converged", "problems", b"problems", "record", b"record", "rollout", b"rollout", "slots", b"slots", "unpublished_nodes", b"unpublished_nodes", "watched_until_unix_s", b"watched_until_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1596,6 +1596,7 @@ class ServiceExtensions(_message.Message):
     ON_UNHEALTHY_FIELD_NUMBER: _builtins.int
     HAS_SWARM_DEFAULTS_FIELD_NUMBER: _builtins.int
     MEMBER_SET_FIELD_NUMBER: _builtins.int
+    SKIPS_PORT_CHECK_FIELD_NUMBER: _builtins.int
     singleton: _builtins.bool
     """At most one copy at any time, whatever fails."""
     priority: _builtins.int
@@ -1639,6 +1640,10 @@ class ServiceExtensions(_message.Message):
     has_swarm_defaults: _builtins.bool
     """The Docker API created it, so an absent `on_unhealthy` means RESTART_AT_ONCE. It alone makes no
     new revision. From `wire_minor` 14 on.
+    """
+    skips_port_check: _builtins.bool
+    """A task without a health check serves as soon as it starts (`x-dray.wait_for_ports: false`).
+    From `wire_minor` 16 on.
     """
     @_builtins.property
     def affinities(self) -> _containers.RepeatedCompositeFieldContainer[Global___Affinity]:
@@ -1695,10 +1700,11 @@ class ServiceExtensions(_message.Message):
         on_unhealthy: Global___UnhealthyAction.ValueType | None = ...,
         has_swarm_defaults: _builtins.bool = ...,
         member_set: Global___SetOptions | None = ...,
+        skips_port_check: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "member_set", b"member_set", "on_unhealthy", b"on_unhealthy", "rebalance", b"rebalance", "run", b"run", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s", "_on_unhealthy", b"_on_unhealthy", "_rebalance", b"_rebalance", "_unavailable_max", b"_unavailable_max", "affinities", b"affinities", "autoscale", b"autoscale", "canary", b"canary", "failover_delay_s", b"failover_delay_s", "has_swarm_defaults", b"has_swarm_defaults", "ingress", b"ingress", "member_set", b"member_set", "missed", b"missed", "on_unhealthy", b"on_unhealthy", "overlap", b"overlap", "policy", b"policy", "preempt", b"preempt", "prefer_same_zone", b"prefer_same_zone", "priority", b"priority", "rebalance", b"rebalance", "run", b"run", "schedule", b"schedule", "schedule_timezone", b"schedule_timezone", "session_affinity", b"session_affinity", "singleton", b"singleton", "skips_port_check", b"skips_port_check", "tolerations", b"tolerations", "unavailable_max", b"unavailable_max", "volume_loss", b"volume_loss", "volume_loss_max_s", b"volume_loss_max_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__failover_delay_s: _TypeAlias = _typing.Literal["failover_delay_s"]  # noqa: Y015
     _WhichOneofArgType__failover_delay_s: _TypeAlias = _typing.Literal["_failover_delay_s", b"_failover_delay_s"]  # noqa: Y015
@@ -2656,6 +2662,8 @@ class UpdatePolicy(_message.Message):
     FAILURE_RATIO_MAX_FIELD_NUMBER: _builtins.int
     ORDER_FIELD_NUMBER: _builtins.int
     PREFERS_ROLLBACK_FIELD_NUMBER: _builtins.int
+    HAS_DEFAULT_ORDER_FIELD_NUMBER: _builtins.int
+    HAS_DEFAULT_MONITOR_FIELD_NUMBER: _builtins.int
     parallelism: _builtins.int
     """Tasks replaced at once; 0: all. Absent: 1."""
     delay_s: _builtins.float
@@ -2672,6 +2680,14 @@ class UpdatePolicy(_message.Message):
     """The Compose file has no `failure_action`, so a service without data is rolled back instead of
     paused. It alone makes no new revision.
     """
+    has_default_order: _builtins.bool
+    """The Compose file has no `order`, so the successor starts first where that is safe. From
+    `wire_minor` 16 on.
+    """
+    has_default_monitor: _builtins.bool
+    """The Compose file has no `monitor`, so only the first new task must outlive it. From
+    `wire_minor` 16 on.
+    """
     def __init__(
         self,
         *,
@@ -2682,10 +2698,12 @@ class UpdatePolicy(_message.Message):
         failure_ratio_max: _builtins.float = ...,
         order: Global___UpdateOrder.ValueType = ...,
         prefers_rollback: _builtins.bool = ...,
+        has_default_order: _builtins.bool = ...,
+        has_default_monitor: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_monitor_s", b"_monitor_s", "_parallelism", b"_parallelism", "monitor_s", b"monitor_s", "parallelism", b"parallelism"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_monitor_s", b"_monitor_s", "_parallelism", b"_parallelism", "delay_s", b"delay_s", "failure_action", b"failure_action", "failure_ratio_max", b"failure_ratio_max", "monitor_s", b"monitor_s", "order", b"order", "parallelism", b"parallelism", "prefers_rollback", b"prefers_rollback"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_monitor_s", b"_monitor_s", "_parallelism", b"_parallelism", "delay_s", b"delay_s", "failure_action", b"failure_action", "failure_ratio_max", b"failure_ratio_max", "has_default_monitor", b"has_default_monitor", "has_default_order", b"has_default_order", "monitor_s", b"monitor_s", "order", b"order", "parallelism", b"parallelism", "prefers_rollback", b"prefers_rollback"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__monitor_s: _TypeAlias = _typing.Literal["monitor_s"]  # noqa: Y015
     _WhichOneofArgType__monitor_s: _TypeAlias = _typing.Literal["_monitor_s", b"_monitor_s"]  # noqa: Y015

@@ -603,6 +603,7 @@ class AttemptReport(_message.Message):
     SHORT_RUNS_S_FIELD_NUMBER: _builtins.int
     INTERRUPTION_FIELD_NUMBER: _builtins.int
     AWAITS_SUCCESSOR_FIELD_NUMBER: _builtins.int
+    PORTS_FIELD_NUMBER: _builtins.int
     task_id: _builtins.bytes
     """The task. Refused when absent."""
     attempt: _builtins.int
@@ -649,6 +650,10 @@ class AttemptReport(_message.Message):
         most 3. Empty: the last one ran well, or the node is older.
         """
 
+    @_builtins.property
+    def ports(self) -> Global___TaskPorts:
+        """Absent: it does not run, or its ports are not measured."""
+
     def __init__(
         self,
         *,
@@ -670,16 +675,87 @@ class AttemptReport(_message.Message):
         short_runs_s: _abc.Iterable[_builtins.float] | None = ...,
         interruption: _builtins.str = ...,
         awaits_successor: _builtins.bool = ...,
+        ports: Global___TaskPorts | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "ports", b"ports"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "next_attempt_unix_s", b"next_attempt_unix_s", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "address", b"address", "address6", b"address6", "attempt", b"attempt", "awaits_successor", b"awaits_successor", "container_id", b"container_id", "exit_code", b"exit_code", "health", b"health", "image_digest", b"image_digest", "interruption", b"interruption", "next_attempt_unix_s", b"next_attempt_unix_s", "ports", b"ports", "reason", b"reason", "restarts", b"restarts", "restarts_total", b"restarts_total", "short_runs_s", b"short_runs_s", "since_unix_s", b"since_unix_s", "started_unix_s", b"started_unix_s", "state", b"state", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType__exit_code) -> _WhichOneofReturnType__exit_code | None: ...
 
 Global___AttemptReport: _TypeAlias = AttemptReport  # noqa: Y015
+
+@_typing.final
+class TaskPorts(_message.Message):
+    """The TCP ports of a running container."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LISTENING_FIELD_NUMBER: _builtins.int
+    MISSING_FIELD_NUMBER: _builtins.int
+    IS_SERVER_FIELD_NUMBER: _builtins.int
+    STARTUP_S_FIELD_NUMBER: _builtins.int
+    is_server: _builtins.bool
+    """Whether it listens on a port of its routes, its file or its image, and none is missing."""
+    startup_s: _builtins.float
+    """How long after its start it became a server, seconds."""
+    @_builtins.property
+    def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The ports that it opened while it started and still listens on, ascending; at most 64."""
+
+    @_builtins.property
+    def missing(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The ports that its clients need and it does not listen on, ascending; at most 64."""
+
+    def __init__(
+        self,
+        *,
+        listening: _abc.Iterable[_builtins.int] | None = ...,
+        missing: _abc.Iterable[_builtins.int] | None = ...,
+        is_server: _builtins.bool = ...,
+        startup_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_server", b"is_server", "listening", b"listening", "missing", b"missing", "startup_s", b"startup_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TaskPorts: _TypeAlias = TaskPorts  # noqa: Y015
+
+@_typing.final
+class ExpectedPorts(_message.Message):
+    """What the tasks of a service were seen to listen on, and is expected of their successors."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LISTENING_FIELD_NUMBER: _builtins.int
+    STARTUP_S_FIELD_NUMBER: _builtins.int
+    ALLOWS_STANDBY_FIELD_NUMBER: _builtins.int
+    startup_s: _builtins.float
+    """How long the fastest of them needed to start, seconds."""
+    allows_standby: _builtins.bool
+    """Whether some replicas do not listen while another one does."""
+    @_builtins.property
+    def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The ports that all its servers listened on, ascending; at most 64."""
+
+    def __init__(
+        self,
+        *,
+        listening: _abc.Iterable[_builtins.int] | None = ...,
+        startup_s: _builtins.float = ...,
+        allows_standby: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_standby", b"allows_standby", "listening", b"listening", "startup_s", b"startup_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ExpectedPorts: _TypeAlias = ExpectedPorts  # noqa: Y015
 
 @_typing.final
 class TaskUsage(_message.Message):
@@ -840,6 +916,8 @@ class TaskSpecEntry(_message.Message):
     UNAVAILABLE_MAX_FIELD_NUMBER: _builtins.int
     HAS_INGRESS_FIELD_NUMBER: _builtins.int
     IS_ATTACHED_FIELD_NUMBER: _builtins.int
+    ROUTE_PORTS_FIELD_NUMBER: _builtins.int
+    EXPECTED_PORTS_FIELD_NUMBER: _builtins.int
     service_revision: _builtins.int
     """Number of the revision, from 1."""
     is_job: _builtins.bool
@@ -888,6 +966,14 @@ class TaskSpecEntry(_message.Message):
     def confinement(self) -> Global___Confinement:
         """Absent: its project is not a tenant's."""
 
+    @_builtins.property
+    def route_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The container ports of its routes, ascending."""
+
+    @_builtins.property
+    def expected_ports(self) -> Global___ExpectedPorts:
+        """Absent: its ports are not checked."""
+
     def __init__(
         self,
         *,
@@ -908,10 +994,12 @@ class TaskSpecEntry(_message.Message):
         unavailable_max: _builtins.int | None = ...,
         has_ingress: _builtins.bool = ...,
         is_attached: _builtins.bool = ...,
+        route_ports: _abc.Iterable[_builtins.int] | None = ...,
+        expected_ports: Global___ExpectedPorts | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "confinement", b"confinement", "on_unhealthy", b"on_unhealthy", "service", b"service", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "confinement", b"confinement", "expected_ports", b"expected_ports", "on_unhealthy", b"on_unhealthy", "service", b"service", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy", "_unavailable_max", b"_unavailable_max", "client_ip_affinity", b"client_ip_affinity", "confinement", b"confinement", "depends_on", b"depends_on", "expected_ports", b"expected_ports", "has_ingress", b"has_ingress", "is_attached", b"is_attached", "is_global", b"is_global", "is_job", b"is_job", "labels", b"labels", "on_unhealthy", b"on_unhealthy", "ports", b"ports", "prefer_same_zone", b"prefer_same_zone", "route_ports", b"route_ports", "service", b"service", "service_revision", b"service_revision", "singleton", b"singleton", "sleeps", b"sleeps", "template", b"template", "unavailable_max", b"unavailable_max"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__on_unhealthy: _TypeAlias = _typing.Literal["on_unhealthy"]  # noqa: Y015
     _WhichOneofArgType__on_unhealthy: _TypeAlias = _typing.Literal["_on_unhealthy", b"_on_unhealthy"]  # noqa: Y015

@@ -159,6 +159,7 @@ _COMPOSE_PATHS_BY_MODEL_PATH: Final = {
     "placement.platforms": "platform",
     "placement": "deploy.placement",
     "update.delay_s": "deploy.update_config.delay",
+    "dray.skips_port_check": "x-dray.wait_for_ports",
     "update.monitor_s": "deploy.update_config.monitor",
     "update.failure_ratio_max": "deploy.update_config.max_failure_ratio",
     "update": "deploy.update_config",
@@ -236,7 +237,11 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
         shown = dataclasses.replace(change, path=f"{prefix}.{change.path}".rstrip("."))
         if change.path == "x-dray.volume_loss":  # one key for two fields
             shown = Change(shown.path, _format_volume_loss(old.dray), _format_volume_loss(new.dray))
+        elif field == "dray.skips_port_check":
+            waits = (_format_value(not spec.dray.skips_port_check) for spec in (old, new))
+            shown = Change(shown.path, *waits)
         (replacing if _replaces_tasks(f"services.{field}") else updating).append(shown)
+    updating += _diff_explicit_defaults(old, new, prefix)
     if replacing:
         return ServiceDiff(
             new.name, ServiceEffect.REPLACED, _deduplicate_by_path([*replacing, *updating])
@@ -244,6 +249,21 @@ def _service_diff(old: ServiceSpec, new: ServiceSpec, used: list[Change]) -> Ser
     if updating:
         return ServiceDiff(new.name, ServiceEffect.UPDATED, _deduplicate_by_path(updating))
     return None
+
+
+def _diff_explicit_defaults(old: ServiceSpec, new: ServiceSpec, prefix: str) -> Iterator[Change]:
+    """Yield the keys that a file now sets to Swarm's default, which differs from leaving them out.
+
+    The reverse is no change: a revision that an older release stored looks as if it had set them.
+    """
+    policies = {"update": (old.update, new.update), "rollback": (old.rollback, new.rollback)}
+    for name, (before, after) in policies.items():
+        path = f"{prefix}.deploy.{name}_config"
+        if before.has_default_order and not after.has_default_order and before.order is after.order:
+            yield Change(f"{path}.order", "", "stop-first")
+        is_same = before.monitor_s == after.monitor_s
+        if before.has_default_monitor and not after.has_default_monitor and is_same:
+            yield Change(f"{path}.monitor", "", _format_field("monitor_s", after.monitor_s))
 
 
 def _format_volume_loss(extensions: ServiceExtensions) -> str:

@@ -294,7 +294,9 @@ def _parse_legacy_restart(cursor: ConfigCursor) -> RestartPolicy | None:
 
 def convert_update_policy(cursor: ConfigCursor, *, is_rollback: bool = False) -> UpdatePolicy:
     """Return `update_config` or `rollback_config` with its defaults."""
-    default = UpdatePolicy(prefers_rollback=not is_rollback)
+    default = UpdatePolicy(
+        prefers_rollback=not is_rollback, has_default_order=True, has_default_monitor=True
+    )
     if not cursor.value:
         return default
     action = cursor.child("failure_action").as_str()
@@ -326,4 +328,6 @@ def convert_update_policy(cursor: ConfigCursor, *, is_rollback: bool = False) ->
         failure_ratio_max=ratio if 0 <= ratio <= 1 else 0.0,
         order=_UPDATE_ORDERS.get(order, default.order),
         prefers_rollback=default.prefers_rollback and not action,
+        has_default_order=not order,
+        has_default_monitor=cursor.child("monitor").value is None,
     )

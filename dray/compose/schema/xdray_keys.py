@@ -525,6 +525,12 @@ SERVICE_KEYS: Final = (
         choices=("keep", "restart", "restart_at_once"),
     ),
     KeySpec(
+        "wait_for_ports",
+        XDrayValueKind.BOOLEAN,
+        "With false, a task without a health check serves as soon as it starts, and an update "
+        "without an `order` stops the old task first. True by default.",
+    ),
+    KeySpec(
         "failover_delay",
         XDrayValueKind.STRING,
         "How long a node must be down before the service's tasks there are replaced: 30s; at "

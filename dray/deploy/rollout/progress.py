@@ -266,6 +266,11 @@ class RolloutTracker:
             return False
         return (canary.is_held and not self._is_promotion) or canary.percent == 100
 
+    def awaits_ports(self) -> bool:
+        """Return whether a task of an awaited service has yet to listen."""
+        services = (self._services.get(name) for name in self._awaited_revisions)
+        return any(service is not None and service.awaits_ports for service in services)
+
     def total_canary_pause_s(self) -> float:
         """Return how long canary updates wait between their steps, all in all, seconds."""
         pauses = [

@@ -194,7 +194,10 @@ def list_dns_clients(
         by_revision[revision_key] = client
         addresses = tuple(filter(None, (state.address, state.address6)))
         client = replace(
-            client, has_ipv6=bool(state.address6), replica=Replica(task.slot.slot, addresses)
+            client,
+            has_ipv6=bool(state.address6),
+            replica=Replica(task.slot.slot, addresses),
+            sees_starting_peers=state.health is Health.NONE,
         )
         clients.update(dict.fromkeys(addresses, client))
     return clients
@@ -281,7 +284,9 @@ def build_endpoint(
         address=node_address if is_host else state.address,
         # IPv6 bypasses the VIP, which these two depend on: such services get no AAAA records.
         address6="" if entry.sleeps or entry.client_ip_affinity else state.address6,
-        health=state.health if has_endpoint(state) else Health.STARTING,
+        health=state.ports.apply_to_endpoint(state.health)
+        if has_endpoint(state)
+        else Health.STARTING,
         draining=state.state is AttemptState.STOPPING,
         ports=_list_endpoint_ports(entry),
         networks=tuple(sorted({network for network, _ in attached})),

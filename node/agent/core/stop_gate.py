@@ -41,6 +41,7 @@ class RestartRules:
     is_job: bool = False
     has_data: bool = False
     on_unhealthy: UnhealthyAction | None = None
+    may_need_ports: bool = False
 
 
 class StopCause(enum.Enum):

@@ -37,6 +37,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import TaskId
+from dray.node.agent.core.port_check import FIRST_CHECK, NO_CHECK, PortCheck
 from dray.node.agent.core.restarts import (
     EXIT_HISTORY_MAX,
     NoRestart,
@@ -337,6 +338,7 @@ class TaskState:
         short_runs_s: Run times of the last containers that exited early; see `crash_loops`.
         service_revision: Its revision, which its logs need once it is unassigned; 0: unknown.
         interruption: Why dray or a reboot ended the previous attempt; empty: it ended by itself.
+        ports: Whether its container listens where its clients need it.
     """
 
     task_id: TaskId
@@ -366,6 +368,7 @@ class TaskState:
     short_runs_s: tuple[float, ...] = ()
     service_revision: int = 0
     interruption: str = ""
+    ports: PortCheck = NO_CHECK
 
     @property
     def has_attempt_ended(self) -> bool:
@@ -538,6 +541,7 @@ def _on_started(
         entered,
         started_unix_s=event.started_unix_s,
         health=event.health,
+        ports=FIRST_CHECK if rules.may_need_ports and event.health is Health.NONE else NO_CHECK,
         deadline_at_s=None,
     )
     if event.health is Health.UNHEALTHY:  # while its post_start hooks ran
@@ -963,16 +967,18 @@ _TRANSITIONS: Final[Mapping[tuple[AttemptState, type], _TransitionHandler]] = Ma
 
 def build_attempt_report(state: TaskState) -> AttemptReport:
     """Return a task's report to the leader."""
+    ports = state.ports if state.state is _Attempt.RUNNING else NO_CHECK
     return AttemptReport(
         task_id=state.task_id,
         attempt=state.attempt,
         state=state.state,
-        health=state.health,
+        health=ports.apply_to_report(state.health),
+        ports=ports.report,
         container_id=state.container_id,
         address=state.address,
         address6=state.address6,
         exit_code=state.exit_code,
-        reason=state.reason,
+        reason=ports.reason or state.reason,
         since_unix_s=state.since_unix_s,
         started_unix_s=state.started_unix_s,
         restarts=len(state.ends_unix_s),

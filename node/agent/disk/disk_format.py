@@ -30,10 +30,12 @@ from dray.model import (
     NodeRecord,
     ProjectParts,
     SlotKey,
+    TaskPorts,
 )
 from dray.names import ClusterId, NodeId, TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.identity import Identity, NodeConfig
+from dray.node.agent.core.port_check import NO_CHECK, PortCheck, PortStatus
 from dray.node.agent.core.stop_gate import StopCause
 from dray.node.agent.core.task import TaskState
 from dray.node.interfaces import NetworkConfig, NetworkPeer
@@ -247,7 +249,23 @@ def _task_to_fields(state: TaskState) -> dict[str, Any]:
         "short_runs_s": list(state.short_runs_s),
         "service_revision": state.service_revision,
         "interruption": state.interruption,
+        **({} if state.ports == NO_CHECK else {"ports": _port_check_to_fields(state.ports)}),
     }
+
+
+def _port_check_to_fields(check: PortCheck) -> dict[str, Any]:
+    return {
+        "status": check.status.name,
+        "reason": check.reason,
+        "report": None if check.report is None else _pack_value(check.report),
+        "has_served": check.has_served,
+    }
+
+
+def _port_check_from_fields(fields: Mapping[str, Any]) -> PortCheck:
+    report = None if fields["report"] is None else _unpack_value(fields["report"], TaskPorts)
+    status = PortStatus[fields["status"]]
+    return PortCheck(status, str(fields["reason"]), report, bool(fields["has_served"]))
 
 
 def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
@@ -267,6 +285,7 @@ def _task_from_fields(fields: Mapping[str, Any]) -> TaskState:
         short_runs_s=tuple(float(ran_s) for ran_s in fields.get("short_runs_s") or ()),
         service_revision=int(fields.get("service_revision") or 0),
         interruption=str(fields.get("interruption") or ""),
+        ports=_port_check_from_fields(fields["ports"]) if "ports" in fields else NO_CHECK,
     )
     return replace(base, **{name: fields[name] for name in _JSON_NATIVE_FIELDS})
 

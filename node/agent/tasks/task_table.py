@@ -31,6 +31,7 @@ from dray.model import (
 )
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
+from dray.node.agent.core.port_check import may_need_ports
 from dray.node.agent.core.stop_gate import AWAITS_SUCCESSOR_REASON, RestartRules
 from dray.node.agent.core.task import (
     REASON_LENGTH_MAX,
@@ -99,6 +100,7 @@ class TaskTable:
         self.paused_container_ids: frozenset[str] = frozenset()
         """The ids of containers that a user has paused; set by `set_paused`."""
         self._awaiting_successor: frozenset[TaskId] = frozenset()
+        self._publication_errors: Mapping[TaskId, str] = {}
         self._reports: dict[TaskId, AttemptReport] = {}
         self._persisted_version = -1
         self._write_lock = asyncio.Lock()
@@ -138,6 +140,7 @@ class TaskTable:
                 entry.is_job,
                 has_data(entry.template.container),
                 entry.on_unhealthy,
+                may_need_ports(entry),
             )
 
     def get_restart_rules(self, task_id: TaskId) -> RestartRules:
@@ -187,6 +190,12 @@ class TaskTable:
         """Replace the tasks whose ordered stop has not begun. It is reported but never stored."""
         if task_ids != self._awaiting_successor:
             self._awaiting_successor = task_ids
+            self._update_reports()
+
+    def set_publication_errors(self, errors: Mapping[TaskId, str]) -> None:
+        """Replace the tasks that no client can find, with why. It is reported but never stored."""
+        if errors != self._publication_errors:
+            self._publication_errors = errors
             self._update_reports()
 
     def set_report_overrides(self, corrections: Mapping[str, ReportOverride]) -> None:
@@ -367,6 +376,9 @@ class TaskTable:
             reason = (
                 f"its container is paused; run `docker unpause {state.container_id[:12]}` there"
             )
+            correction = ReportOverride(Health.UNHEALTHY, reason)
+        if correction is None and task_id in self._publication_errors:
+            reason = f"its endpoint could not be published: {self._publication_errors[task_id]}"
             correction = ReportOverride(Health.UNHEALTHY, reason)
         if correction is not None and state.state is AttemptState.RUNNING:
             return replace(entry.report, health=correction.health, reason=correction.reason)

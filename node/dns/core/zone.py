@@ -43,6 +43,7 @@ from dray.names import NodeId, dns_label
 from dray.node.core.endpoint_changes import EndpointKey
 from dray.node.core.member_marks import is_member, owns_service_name
 from dray.node.core.usable_endpoints import (
+    STARTING_REASON,
     EndpointSelection,
     EndpointStatus,
     classify_endpoint,
@@ -117,6 +118,8 @@ class DnsClient:
         has_ipv6: It has an IPv6 address in the cluster; only then does it get AAAA records.
         is_internal: All its networks are internal, so its queries must not leave the cluster.
         own_names: The names and aliases of its service, in lower case.
+        sees_starting_peers: It has no health check, and finds replicas of its service that do not
+            listen yet: they may need each other first.
     """
 
     project: str = ""
@@ -128,6 +131,7 @@ class DnsClient:
     service: str = ""
     own_names: frozenset[str] = frozenset()
     replica: Replica | None = None
+    sees_starting_peers: bool = False
 
 
 HOST_CLIENT: Final = DnsClient()
@@ -575,7 +579,7 @@ def _put_client_first(found: LookupResult, text: str, short: str, asker: DnsClie
     addresses = list(replica.addresses)
     for match in found.matched_services:
         if match.service == own:  # without the container that this one replaces
-            views = match.selection.used
+            views = (*match.selection.used, *_list_starting_peers(match, asker))
             peers = (view for view in views if view.endpoint.slot.slot != replica.slot)
             addresses += _endpoint_addresses(peers, asker)
         elif match.vip:
@@ -583,6 +587,14 @@ def _put_client_first(found: LookupResult, text: str, short: str, asker: DnsClie
         else:
             addresses += _endpoint_addresses(match.selection.used, asker)
     return LookupResult(found.zone_keys, addresses=tuple(addresses), is_per_replica=True)
+
+
+def _list_starting_peers(match: ServiceMatch, asker: DnsClient) -> list[EndpointView]:
+    """Return the replicas of a client's own service that it finds before they get traffic."""
+    if not asker.sees_starting_peers or match.service != ServiceKey(asker.project, asker.service):
+        return []
+    decisions = match.selection.decisions
+    return [item.view for item in decisions if not item.is_used and item.reason == STARTING_REASON]
 
 
 def _member_precedence(member: Member) -> tuple[bool, int]:
@@ -703,6 +715,8 @@ def _build_tasks_result(
         for match in matches
         for a in _endpoint_addresses(repeat_by_weight(match.selection.used), asker)
     ]
+    for match in matches:
+        addresses += _endpoint_addresses(_list_starting_peers(match, asker), asker)
     found = _build_address_result(keys, addresses, matches)
     if asker == HOST_CLIENT and found.weighted_addresses:
         return dataclasses.replace(found, addresses=found.weighted_addresses, weighted_addresses=())

@@ -38,8 +38,9 @@ from dray.model import (
 from dray.names import ClusterId, NodeId
 from dray.node.gossip.core.config import NodeIdentity, SwimParameters
 from dray.node.gossip.core.facts.carryover import RestartFactRetainer
+from dray.node.gossip.core.facts.local_facts import check_fact_limits
 from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
-from dray.node.gossip.core.facts.store import FactStore
+from dray.node.gossip.core.facts.store import FactStore, fact_size_bytes
 from dray.node.gossip.core.interface import (
     Effect,
     Event,
@@ -216,17 +217,20 @@ class GossipService:
 
     # ---- Discovery: commands
 
-    def publish_service(self, service: ServiceKey, facts: ServiceFacts | None) -> None:
-        """Publish this node's endpoints of a service; None withdraws them.
-
-        What cannot be packed (too many endpoints) is logged, and the earlier value stands.
-        """
+    def publish_service(self, service: ServiceKey, facts: ServiceFacts | None) -> str:
+        """Publish this node's endpoints of a service; see `Discovery.publish_service`."""
         name = service_fact_name(service)
         value = None if facts is None else encode_service_facts(facts)
+        others = (
+            fact_size_bytes(*fact) for fact in self._published_facts.items() if fact[0] != name
+        )
         if isinstance(value, MalformedData):
-            self._log.error("service not published", service=name, reason=value.reason)
-            return
-        self.publish_fact(name, value)
+            error = value.reason
+        elif not (error := check_fact_limits(PublishFact(name, value), sum(others))):
+            self.publish_fact(name, value)
+        if error:
+            self._log.error("service not published", service=name, reason=error)
+        return error
 
     def publish_fact(self, name: str, value: bytes | None) -> None:
         """Publish another fact of this node; None withdraws it."""

@@ -6,6 +6,7 @@ the whole host.
 
 from __future__ import annotations
 
+import asyncio
 import ipaddress
 import socket
 import struct
@@ -14,6 +15,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dray.errors import Unavailable
+from dray.node.core.listeners import Listeners
 from dray.node.core.running_requests import TcpConnection
 from dray.node.network.core.netlink import get_attribute_value, iter_messages, parse_attributes
 from dray.node.network.linux.netlink_dump import dump_table
@@ -23,6 +25,7 @@ _TCP_ESTABLISHED: Final = "01"  # include/net/tcp_states.h
 _TCP_LISTEN: Final = "0A"
 
 _TIMEOUT_S: Final = 5.0
+_CONNECT_TIMEOUT_S: Final = 0.5
 # linux/netlink.h, sock_diag.h and inet_diag.h
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20
@@ -89,11 +92,40 @@ def listening_ports(pid: int) -> tuple[int, ...]:
     Raises:
         Unavailable: The process has ended.
     """
+    return tuple(sorted(read_listeners(pid).public))
+
+
+class SocketProbe:
+    """Finds out on which ports the containers of this host can be reached."""
+
+    async def read_listeners(self, pid: int) -> Listeners:
+        """Return the result of `read_listeners`."""
+        return await asyncio.to_thread(read_listeners, pid)
+
+    async def can_connect(self, address: str, port: int) -> bool:
+        """Return whether a container accepts a connection."""
+        try:
+            with socket.socket() as client:
+                client.setblocking(False)
+                async with asyncio.timeout(_CONNECT_TIMEOUT_S):
+                    await asyncio.get_running_loop().sock_connect(client, (address, port))
+        except OSError:
+            return False
+        return True
+
+
+def read_listeners(pid: int) -> Listeners:
+    """Return the TCP listeners of the container with this process; blocks.
+
+    Raises:
+        Unavailable: The process has ended.
+    """
     try:
         listeners = list_tcp_listeners(pid)
     except OSError:  # /proc is slower, but needs no kernel module
         listeners = _parse_listeners(_read_tcp_tables(pid))
-    return tuple(sorted({port for address, port in listeners if not _is_loopback(address)}))
+    public = frozenset(port for address, port in listeners if not _is_loopback(address))
+    return Listeners(public, frozenset(port for _, port in listeners) - public)
 
 
 def _parse_listeners(tables: Iterable[str]) -> list[tuple[bytes, int]]:

@@ -1,8 +1,10 @@
-"""Defines the stored history of what services use."""
+"""Defines the stored history of what services use, and of what they listen on."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+
+from dray.model import ExpectedPorts, ServiceKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,3 +34,17 @@ class UsageRecord:
 
     days: tuple[DailyPeak, ...] = ()
     measured_s: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class PortsVerdict:
+    """What the tasks of a service were seen to listen on.
+
+    Attributes:
+        expected: What its nodes expect of its tasks.
+        has_standbys: It had standbys when one of its tasks last listened.
+    """
+
+    service: ServiceKey
+    expected: ExpectedPorts
+    has_standbys: bool = False

@@ -2083,6 +2083,40 @@ class DailyPeak(_message.Message):
 Global___DailyPeak: _TypeAlias = DailyPeak  # noqa: Y015
 
 @_typing.final
+class PortsVerdict(_message.Message):
+    """What the tasks of a service were seen to listen on."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    EXPECTED_FIELD_NUMBER: _builtins.int
+    HAS_STANDBYS_FIELD_NUMBER: _builtins.int
+    has_standbys: _builtins.bool
+    """Whether it had standbys when one of its tasks last listened."""
+    @_builtins.property
+    def service(self) -> _state_pb2.ServiceKey:
+        """The service."""
+
+    @_builtins.property
+    def expected(self) -> _state_pb2.ExpectedPorts:
+        """What its nodes expect of its tasks."""
+
+    def __init__(
+        self,
+        *,
+        service: _state_pb2.ServiceKey | None = ...,
+        expected: _state_pb2.ExpectedPorts | None = ...,
+        has_standbys: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "service", b"service"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected", b"expected", "has_standbys", b"has_standbys", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PortsVerdict: _TypeAlias = PortsVerdict  # noqa: Y015
+
+@_typing.final
 class UsageRecord(_message.Message):
     """The measured history of a service, from which its needs are estimated."""
 

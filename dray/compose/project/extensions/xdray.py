@@ -119,6 +119,7 @@ def convert_service_extensions(service: ConfigCursor) -> ServiceExtensions:
         session_affinity=SessionAffinity[
             (cursor.child("session_affinity").as_str() or "none").upper()
         ],
+        skips_port_check=not cursor.child("wait_for_ports").as_bool(default=True),
         prefer_same_zone=cursor.child("prefer_same_zone").as_bool(),
         on_unhealthy=UnhealthyAction.__members__.get(cursor.child("on_unhealthy").as_str().upper()),
         schedule=timing.schedule,

@@ -61,7 +61,7 @@ class LocalFactPublisher:
         if old_value == command.value:
             return None
         old_bytes = fact_size_bytes(command.name, old_value) if old_value is not None else 0
-        reason = _check_limits(command, node_facts.size_bytes - old_bytes)
+        reason = check_fact_limits(command, node_facts.size_bytes - old_bytes)
         if reason:
             return FactRefused(command.name, reason)
         return self._store_fact(command.name, command.value, self._last_version + 1, now_s)
@@ -85,7 +85,7 @@ class LocalFactPublisher:
         return fact
 
 
-def _check_limits(command: PublishFact, others_bytes: int) -> str:
+def check_fact_limits(command: PublishFact, others_bytes: int) -> str:
     """Return the limit that a publication would exceed, or an empty string."""
     name_bytes = len(command.name.encode())
     if not 0 < name_bytes <= FACT_NAME_BYTES_MAX:

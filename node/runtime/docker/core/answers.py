@@ -98,6 +98,7 @@ def container_from_inspect(data: EngineJson) -> Container:
         ipv4_address=_parse_address(data),
         check_failure=reason,
         has_memory_limit=bool((data.get("HostConfig") or {}).get("Memory")),
+        exposed_ports=tuple(data["Config"].get("ExposedPorts") or ()),
         volumes=_parse_volumes(data),
         has_task_scoped_volumes=LABEL_TASK_VOLUMES in labels,
         failed_checks_unix_s=_parse_failed_checks(data) if health is Health.UNHEALTHY else (),

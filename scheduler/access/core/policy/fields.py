@@ -154,7 +154,8 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.Placement: _classify("constraints spread_over replicas_per_node_max platforms"),
     model.PlacementConstraint: _classify("key op value"),
     model.UpdatePolicy: _classify(
-        "parallelism delay_s failure_action monitor_s failure_ratio_max order prefers_rollback"
+        "parallelism delay_s failure_action monitor_s failure_ratio_max order prefers_rollback "
+        "has_default_order has_default_monitor"
     ),
     model.PublishedPort: _classify(
         "target protocol mode host_ip name app_protocol",
@@ -280,7 +281,8 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.ServiceExtensions: _classify(
         "singleton policy tolerations volume_loss session_affinity schedule schedule_timezone "
         "unavailable_max autoscale rebalance ingress overlap missed run canary failover_delay_s "
-        "volume_loss_max_s prefer_same_zone on_unhealthy has_swarm_defaults member_set",
+        "volume_loss_max_s prefer_same_zone on_unhealthy has_swarm_defaults member_set "
+        "skips_port_check",
         priority=_require_if("x-dray.priority", "priority", lambda priority: priority > 0),
         preempt=_require("x-dray.preempt", "preempt"),
         affinities=_judge_with("x-dray.affinity", values.judge_affinities),

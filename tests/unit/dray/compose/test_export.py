@@ -123,7 +123,11 @@ def test_defaults_are_omitted_and_the_digest_is_shown() -> None:
     """The output is short enough to read; the pin does not change the image's name."""
     service = replace(a_service("web", replicas=2), image_pin=ImagePin("sha256:abc"))
     exported = export_project(ProjectSpec("shop", (service,)))["services"]["web"]
-    assert exported["deploy"]["update_config"] == {"failure_action": "pause"}
+    assert exported["deploy"]["update_config"] == {
+        "failure_action": "pause",
+        "order": "stop-first",
+        "monitor": "5s",
+    }
     service = replace(service, update=replace(service.update, prefers_rollback=True))
     assert export_project(ProjectSpec("shop", (service,)))["services"]["web"] == {
         "image": "web:1",

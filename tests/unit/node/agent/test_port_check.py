@@ -1,0 +1,114 @@
+"""Whether a container without a health check serves, by the ports that it listens on."""
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import PORT_TIMEOUT_S, AttemptState, ExpectedPorts, Health
+from dray.node.agent.core.port_check import (
+    FIRST_CHECK,
+    WRONG_PORT_TIMEOUT_S,
+    PortObservation,
+    PortStatus,
+    check_ports,
+)
+from dray.node.agent.core.task import TaskState, build_attempt_report
+from dray.node.agent.disk.disk_format import pack_task, pack_tasks, unpack_tasks
+from dray.node.core.listeners import Listeners
+from tests.support.builders import a_record, a_service, a_slot, task_id
+
+
+def check(opened=(), *, before=FIRST_CHECK, known=(), image=(), after_s=2.0, **options):
+    """Check a container whose predecessor listened on `known`."""
+    entry = a_record(a_service()).spec_entry
+    entry = replace(
+        entry,
+        template=replace(entry.template, expose=options.get("expose", ())),
+        route_ports=options.get("routes", ()),
+        expected_ports=ExpectedPorts(known, allows_standby=options.get("standby", False)),
+    )
+    listeners = Listeners(frozenset(opened), frozenset(options.get("loopback", ())))
+    is_checked = options.get("has_health_check", False)
+    return check_ports(
+        before, entry, PortObservation(listeners, frozenset(image), after_s, after_s, is_checked)
+    )
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        pytest.param({}, id="worker"),
+        pytest.param({"image": (80,), "expose": ("81",)}, id="no predecessor"),
+        pytest.param({"expose": ("53/udp",), "known": (53,)}, id="UDP"),
+        pytest.param({"opened": (80,), "image": (80, 443), "known": (80,)}, id="unused port"),
+        pytest.param({"opened": (80,), "image": (80,), "known": (80, 9100)}, id="undeclared port"),
+        pytest.param(
+            {"opened": (81,), "image": (80,), "known": (80,), "expose": ("81",)}, id="moved port"
+        ),
+        pytest.param({"routes": (80,), "has_health_check": True}, id="health check"),
+    ],
+)
+def test_ports_that_no_client_needs_cause_no_wait(case):
+    """Each of these files works without the check."""
+    assert check(**case).status is PortStatus.OPEN
+
+
+@pytest.mark.parametrize(
+    "case",
+    [{"routes": (80,)}, {"image": (80,), "known": (80,)}, {"expose": ("79-81",), "known": (80,)}],
+)
+def test_a_container_serves_only_once_a_needed_port_is_open(case):
+    """It also recovers after the timeout."""
+    assert check(after_s=660, **case).status is PortStatus.WAITING
+    failed = check(after_s=PORT_TIMEOUT_S, **case)
+    assert failed.status is PortStatus.FAILED
+    assert check((80,), before=failed, **case).report.is_server
+
+
+@pytest.mark.parametrize(
+    ("case", "text"),
+    [({"opened": (8080,)}, "listens on port 8080"), ({"loopback": (80,)}, "localhost only")],
+)
+def test_a_wrong_port_or_address_fails_early_and_is_named(case, text):
+    """The program is up, so waiting longer would not help."""
+    assert check(routes=(80,), **case).status is PortStatus.WAITING
+    failed = check(routes=(80,), after_s=WRONG_PORT_TIMEOUT_S, **case)
+    assert (failed.status, text in failed.reason) == (PortStatus.FAILED, True)
+
+
+def test_a_port_that_the_predecessor_had_too_does_not_shorten_a_slow_start():
+    """A JVM opens its management port long before it serves."""
+    result = check((9010, 40_000), routes=(80,), known=(80, 9010), after_s=600)
+    assert result.status is PortStatus.WAITING
+
+
+def test_a_standby_gets_no_traffic_but_is_reported_as_running():
+    """So it holds up no update."""
+    result = check(routes=(80,), standby=True, after_s=PORT_TIMEOUT_S)
+    assert result.apply_to_endpoint(Health.NONE) is Health.STARTING
+    assert result.apply_to_report(Health.NONE) is Health.NONE
+
+
+def test_a_server_stops_serving_when_all_its_ports_stay_closed():
+    """A reload, or closing one of several ports, changes nothing."""
+    case = {"image": (80, 81), "known": (80, 81)}
+    served = check((80, 81), **case)
+    assert check((80,), before=served, **case).status is PortStatus.OPEN
+    assert check(before=served, after_s=0.1, **case).status is PortStatus.OPEN
+    assert check(before=served, **case).status is PortStatus.WAITING
+
+
+def test_ports_that_are_opened_on_demand_are_not_reported():
+    """A successor would never open the passive port of an FTP transfer."""
+    served = check((21,), image=(21, 30_000))
+    assert check((21, 30_000), before=served, image=(21, 30_000), after_s=500).report.listening == (
+        21,
+    )
+
+
+def test_a_waiting_task_is_still_reported_as_starting_after_a_daemon_restart():
+    """Otherwise its predecessor would be stopped."""
+    state = TaskState(task_id(1), a_slot(), state=AttemptState.RUNNING, ports=check(routes=(80,)))
+    (loaded,) = unpack_tasks(pack_tasks([pack_task(state)], (), "")).states
+    assert loaded == state
+    assert build_attempt_report(loaded).health is Health.STARTING
