@@ -125,6 +125,7 @@ VALUES: Final[dict[str, Any]] = {
     "services.dray.unavailable_max": 1,
     "services.dray.failover_delay_s": 30.0,
     "services.dray.prefer_same_zone": True,
+    "services.dray.skips_port_check": True,
     "services.dray.on_unhealthy": UnhealthyAction.KEEP,
     "services.dray.member_set": SetOptions("web"),
     "services.dray.rebalance": RebalanceMode.ON,
