@@ -79,7 +79,7 @@ class ContainerMirror:
 
     async def _follow(self) -> None:
         if self._containers is None and self._path is not None:
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):  # only a cache; the cluster is asked next
                 self._containers = decode_containers(await asyncio.to_thread(self._path.read_bytes))
         is_outdated = asyncio.Event()
         watcher = asyncio.create_task(self._watch(is_outdated), name="container watch")
@@ -96,7 +96,7 @@ class ContainerMirror:
 
     async def _watch(self, is_outdated: asyncio.Event) -> None:
         while True:
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # reconnects below
                 async with (
                     self._cluster.client() as client,
                     contextlib.aclosing(client.watch([WatchKind.TASK])) as responses,
@@ -181,7 +181,7 @@ class ContainerMirror:
             assert task.task_id is not None
             async with semaphore:
                 retries[task.task_id] = now_s + _IMAGE_RETRY_INTERVAL_S
-                with contextlib.suppress(DrayError):
+                with contextlib.suppress(DrayError):  # retried after the interval
                     response = await client.get_task(task.task_id, with_image_config=True)
                     if response.image_config is not None:
                         self._images[image_id] = response.image_config
@@ -200,7 +200,7 @@ async def _wait(event: asyncio.Event, timeout_s: float) -> None:
 
 def _save(path: Path, containers: TaskContainers) -> None:
     """Write the copy, if the disk allows. Blocks."""
-    with contextlib.suppress(OSError, DrayError):
+    with contextlib.suppress(OSError, DrayError):  # only a cache for outages of the managers
         path.parent.mkdir(mode=0o700, exist_ok=True)
         write_file(path, encode_containers(containers))
         files = sorted(path.parent.glob(f"*{path.suffix}"), key=lambda file: file.stat().st_mtime)

@@ -51,7 +51,7 @@ class _ResponseTracker:
         headers += [
             (name, value) for name, value in request.headers.items() if name in _UPGRADE_HEADERS
         ]
-        with contextlib.suppress(h11.LocalProtocolError):
+        with contextlib.suppress(h11.LocalProtocolError):  # the parser only decides on keep-alive
             self._parser.send(
                 h11.Request(method=request.method, target=request.uri, headers=headers)
             )
@@ -149,6 +149,7 @@ class EngineProxy:
         finally:
             await cancel_and_wait(sending)
             to_engine.close()
+        # The engine may close before it has read the request.
         with contextlib.suppress(asyncio.CancelledError, OSError):
             sending.result()
         return tracker.can_keep_alive and request.is_complete

@@ -122,7 +122,7 @@ class EventsHandler:
         """Queue the cluster's events, retrying after failures; never returns."""
         cursor = _EventCursor()
         while True:
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # reconnects below
                 await self._pump_cluster_events(filters, period, queue, cursor)
             await self._clock.sleep(_RETRY_INTERVAL_S)
 
@@ -163,6 +163,6 @@ async def _pump_lines(lines: AsyncGenerator[bytes, None], queue: _EventQueue) ->
 
 async def _run_event_source(source: Coroutine[Any, Any, None], queue: _EventQueue) -> None:
     """Run a source and queue an end marker; if the stream ends early, the client reconnects."""
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # the client reconnects
         await source
     await queue.put(None)

@@ -146,7 +146,7 @@ class AccessStore:
         try:
             access = EngineAccess[path.read_text()]
             path.touch()
-        except (OSError, KeyError, ValueError):
+        except (OSError, KeyError, ValueError):  # a missing or damaged file counts as none
             return None
         return access
 

@@ -228,7 +228,7 @@ class PeerResolver:
 
     async def find_label_proxy(self) -> CallingTask | None:
         """Return the newest local task that sees all nodes through the read-only socket."""
-        with contextlib.suppress(DrayError):
+        with contextlib.suppress(DrayError):  # without the engine, no proxy is known
             reply = await self._engine.request("GET", "/containers/json")
             for row in filter(has_read_only_socket, reply.json() if reply.status == 200 else ()):
                 task = await self._get_container_task(row["Id"])

@@ -70,7 +70,7 @@ class ReadHandlers:
         """Report the API version, and present this host as a Swarm manager."""
         try:
             engine_headers = (await self._engine.request("GET", "/_ping")).headers
-        except Unavailable:
+        except Unavailable:  # the cluster's part is served without a local engine
             engine_headers = {"api-version": cluster_info.FALLBACK_API_VERSION, "ostype": "linux"}
         headers = {
             name: engine_headers[name] for name in _FORWARDED_PING_HEADERS if name in engine_headers
@@ -82,7 +82,7 @@ class ReadHandlers:
         """Return the engine's versions, and dray's."""
         try:
             version = (await self._engine.request("GET", "/version")).json()
-        except Unavailable:
+        except Unavailable:  # the cluster's part is served without a local engine
             version = cluster_info.VERSION_WITHOUT_ENGINE
         return json_reply(cluster_info.add_dray_component(version))
 
@@ -336,7 +336,7 @@ class ReadHandlers:
         networks = [entry.json for entry in entries]
         try:
             reply = await self._engine.request("GET", target.uri)
-        except Unavailable:
+        except Unavailable:  # the cluster's part is served without a local engine
             return json_reply(networks)
         if reply.status >= 400:
             return Reply(reply.body, reply.status)

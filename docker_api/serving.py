@@ -266,7 +266,7 @@ async def reject_connection(
 ) -> None:
     """Respond to a connection's first request with an error, and close it."""
     try:
-        with contextlib.suppress(OSError, MalformedRequest):
+        with contextlib.suppress(OSError, MalformedRequest):  # the client is being rejected anyway
             if request := await IncomingRequest.read(reader, b""):
                 await send_response(_error_response(error), request, reader, writer)
                 if not request.is_complete:

@@ -171,7 +171,7 @@ def static_address_problem(told: str, pools: Iterable[tuple[str, str]]) -> str:
         return f"{told} is an IPv{address.version} address"
     gateways_by_subnet: dict[ipaddress.IPv4Network, str] = {}
     for subnet, gateway in pools:
-        with contextlib.suppress(ValueError):
+        with contextlib.suppress(ValueError):  # an IPv6 or invalid subnet holds no IPv4 address
             network = ipaddress.IPv4Network(subnet)
             gateways_by_subnet[network] = gateway or str(network[min(1, network.num_addresses - 1)])
     if not gateways_by_subnet:

@@ -131,7 +131,7 @@ class ArchiveReader:
             layers = tuple(json.loads(self._configs[config_file])["rootfs"]["diff_ids"] or ())
             if len(files) == len(layers) <= ENTRIES_MAX and all(map(is_digest, layers)):
                 return ArchiveManifest(config_file, files, layers)
-        except (ValueError, KeyError, TypeError, RecursionError):
+        except (ValueError, KeyError, TypeError, RecursionError):  # reported below
             pass
         raise InvalidRequest(
             "the archive does not contain exactly one complete image",
@@ -164,7 +164,7 @@ class ArchiveReader:
             block = await self._read_exactly(tarfile.BLOCKSIZE)
             if not any(block):
                 continue
-            with contextlib.suppress(tarfile.HeaderError):
+            with contextlib.suppress(tarfile.HeaderError):  # reported below
                 entry = tarfile.TarInfo.frombuf(block, "utf-8", "replace")
                 if entry.size >= 0:
                     return entry

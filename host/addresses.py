@@ -44,6 +44,7 @@ def find_default_ipv6_address() -> str:
 
 def read_interface_address(device: str) -> str:
     """Return the primary IPv4 address of an interface; empty if it has none."""
+    # No such interface, or no address.
     with contextlib.suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
         request = struct.pack("256s", device.encode()[:15])
         return socket.inet_ntoa(fcntl.ioctl(probe.fileno(), _SIOCGIFADDR, request)[20:24])

@@ -192,7 +192,7 @@ def _read_text_or_empty(file: Path) -> str:
     """Return a file's text; empty if it is missing or unreadable."""
     try:
         return file.read_text(errors="replace")
-    except OSError:
+    except OSError:  # the file is optional
         return ""
 
 
@@ -208,7 +208,7 @@ def _detect_init_system(root: Path) -> InitSystem:
 
 
 def _etcd_version() -> str:
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # the version is then unknown
         if matched := re.search(r"etcd Version: (\S+)", run_tool("etcd", "--version")):
             return matched[1]
     return ""
@@ -240,7 +240,7 @@ async def _inspect_engine(docker_host: str) -> EngineFacts:
     try:
         async with asyncio.timeout(ENGINE_TIMEOUT_S):
             info = await fetch_docker_info(docker_host, ENGINE_TIMEOUT_S)
-    except (TimeoutError, DeadlineExceeded):
+    except (TimeoutError, DeadlineExceeded):  # the result says so
         problem = f"the Docker Engine did not respond within {ENGINE_TIMEOUT_S:g} s"
         return EngineFacts(EngineState.TIMED_OUT, problem)
     except Unavailable as error:
@@ -328,7 +328,7 @@ def _find_socket_owners(root: Path, inodes: Mapping[int, str]) -> Iterator[tuple
     for process in (root / "proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # it exited, or access is denied
             for descriptor in (process / "fd").iterdir():
-                with contextlib.suppress(OSError):
+                with contextlib.suppress(OSError):  # the descriptor was closed meanwhile
                     if (inode := links.get(os.readlink(descriptor))) is not None:
                         yield process, inode
 
@@ -336,7 +336,7 @@ def _find_socket_owners(root: Path, inodes: Mapping[int, str]) -> Iterator[tuple
 def _free_disk_bytes(directory: Path) -> int | None:
     """Return the free space on the file system that holds, or will hold, a directory."""
     for candidate in (directory, *directory.parents):
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # not created yet; try its parent
             return shutil.disk_usage(candidate).free
     return None
 
@@ -346,7 +346,7 @@ def _is_clock_synchronized() -> bool | None:
     state = (ctypes.c_long * _TIMEX_BUFFER_LONGS)()  # all zeros: read only
     try:
         result = ctypes.CDLL(None).adjtimex(state)
-    except (OSError, AttributeError):
+    except (OSError, AttributeError):  # this C library has no adjtimex
         return None
     return None if result < 0 else state[_TIMEX_MAXERROR_INDEX] < _SYNCED_CLOCK_ERROR_MAX_US
 
@@ -355,6 +355,6 @@ def _find_blocked_ports_by_firewall(ports: Sequence[str]) -> dict[str, tuple[str
     """Return, for each active firewall tool, the ports that it does not open."""
     closed = {}
     for tool in list_active_firewalls():
-        with contextlib.suppress(DrayError):
+        with contextlib.suppress(DrayError):  # unreadable rules show no blocked port
             closed[tool] = find_blocked_ports(ports, tool, read_open_ports(tool))
     return closed

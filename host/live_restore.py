@@ -126,7 +126,7 @@ def _reload_docker_daemon(layout: HostLayout) -> bool:
         if Path(f"/proc/{process_id}/comm").read_text().strip() != ENGINE_PROCESS_NAME:
             return False  # a stale pid file
         os.kill(process_id, signal.SIGHUP)
-    except (OSError, ValueError):
+    except (OSError, ValueError):  # no pid file, or the engine has exited
         return False
     return True
 

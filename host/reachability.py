@@ -102,7 +102,7 @@ async def _detect_nat(advertised: Sequence[HostPort], tls: Tls) -> str | None:
 
 
 async def _query_manager(manager: HostPort, tls: Tls) -> str | None:
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # an unreachable manager gives no result
         if source := await asyncio.to_thread(find_source_address, [manager]):
             async with Client([manager], tls=tls, limits=_TIMEOUTS) as client:
                 seen = (await client.get_cluster_info()).caller_address
@@ -160,7 +160,7 @@ async def verify_link(
 
 async def _fetch_faults(node_id: str, managers: Sequence[HostPort], tls: Tls) -> list[str]:
     """Return the faults that the node has reported; none if no manager responds."""
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # an unreachable manager gives no result
         async with Client(managers, tls=tls) as client:
             node = (await client.get_node(node_id)).node
         return [fault.message for fault in node.faults] if node else []

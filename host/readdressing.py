@@ -236,7 +236,7 @@ class HostReaddresser:
 async def _is_cluster_scheduler(address: HostPort, tls: Tls) -> bool:
     try:
         return await asyncio.to_thread(probe_scheduler, address, tls) is ProbeResult.ACCEPTED
-    except DrayError:
+    except DrayError:  # any failure counts as no response
         return False
 
 
@@ -244,7 +244,7 @@ def _is_local_host(host: str) -> bool:
     """Return whether an address is local. A test bind proves nothing with `ip_nonlocal_bind`."""
     try:
         address = socket.gethostbyname(host)
-    except OSError:
+    except OSError:  # the name does not resolve
         return False
     return address in parse_local_addresses(Path("/proc/net/fib_trie").read_text())
 

@@ -489,7 +489,7 @@ class SetupSteps:
 async def _accepts_connections(address: HostPort) -> bool:
     try:
         _, writer = await asyncio.open_connection(address.host, address.port)
-    except OSError:
+    except OSError:  # still starting; the caller polls
         return False
     writer.close()
     return True

@@ -76,7 +76,7 @@ async def _fetch_targets(context: Context, project: ProjectSpec) -> Targets:
     from dray.cli.base.connection import open_client
     from dray.deploy.images.building import fetch_targets
 
-    with contextlib.suppress(DrayError, TimeoutError):
+    with contextlib.suppress(DrayError, TimeoutError):  # a build needs no cluster
         async with asyncio.timeout(CLUSTER_TIMEOUT_S), open_client(context) as client:
             deployed = None
             with contextlib.suppress(NotFound):

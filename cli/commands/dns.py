@@ -39,7 +39,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
     project, _, service = args.service.rpartition("/")
     project = project or project_from_flags(args, context)
     if not project and (args.service or "." not in args.name):  # a name relative to a project
-        with contextlib.suppress(NoProjectError):
+        with contextlib.suppress(NoProjectError):  # the name is then resolved without a project
             project = resolve_project(args, context)
     query = DnsQuery(args.name, args.type.upper(), project, service)
     reply = context.call(lambda client: client.explain_dns(query, args.node))

@@ -93,6 +93,7 @@ async def _summarize_risks(client: Client, status: GetStatusResponse) -> str:
     from dray.cli.views.risks import summarize_risks
 
     if status.header.is_observed and not _has_lost_quorum(status):
+        # The summary says that risks are unknown.
         with contextlib.suppress(DrayError, TimeoutError):
             async with asyncio.timeout(_RISKS_TIMEOUT_S):
                 return summarize_risks(await client.list_risks(is_quick=True))

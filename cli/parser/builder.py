@@ -44,7 +44,7 @@ def _make_help_formatter(prog: str) -> argparse.HelpFormatter:
     """Return a formatter as wide as the terminal; argparse's default imports `shutil`."""
     try:
         columns = os.get_terminal_size(sys.stdout.fileno()).columns
-    except (OSError, ValueError):
+    except (OSError, ValueError):  # not a terminal
         columns = HELP_COLUMNS_DEFAULT
     columns = min(max(columns, HELP_COLUMNS_MIN), HELP_COLUMNS_MAX)
     return _ParagraphHelpFormatter(prog, width=columns - 2, max_help_position=columns // 3)

@@ -146,6 +146,7 @@ class AttachedTerminal:
             self._enqueue_or_drop(ExecInput(signal=number.name))
 
     def _enqueue_or_drop(self, message: ExecInput) -> None:
+        # Input is dropped while the container reads none.
         with contextlib.suppress(asyncio.QueueFull):
             self._input_queue.put_nowait(message)
 

@@ -101,7 +101,7 @@ class Sessions:
                 await self._watch(
                     token, session, await stack.enter_async_context(self._connect(token))
                 )
-            except PermissionDenied:
+            except PermissionDenied:  # the refusal above applies
                 pass
             except DrayError as error:
                 refusal = (503, f"The cluster cannot confirm your session: {error.message}")
@@ -166,6 +166,6 @@ async def _confirm_session(client: Client) -> bool:
         await asyncio.wait_for(client.get_web_session(), _CONFIRM_INTERVAL_S)
     except PermissionDenied:
         raise
-    except (DrayError, TimeoutError):
+    except (DrayError, TimeoutError):  # any failure counts as no response
         return False
     return True

@@ -69,7 +69,7 @@ def _match_pattern(entry: Entry, key: str, values: frozenset[str]) -> bool:
     """Return whether a regular expression occurs in the id or name; an invalid one does not."""
     identifier = entry.id if key == "id" else entry.name
     for value in values:
-        with contextlib.suppress(re.error, OverflowError):
+        with contextlib.suppress(re.error, OverflowError):  # an invalid pattern matches nothing
             if value == identifier or any(
                 re.search(value, text) for text in {identifier, identifier.removeprefix("/")}
             ):

@@ -294,6 +294,7 @@ def verify_issuer(certificate: bytes, authorities: Sequence[bytes]) -> VerifiedC
         try:
             parsed.verify_directly_issued_by(x509.load_pem_x509_certificate(pem))
         except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+            # Not signed by this CA.
             continue
         issued_s = parsed.not_valid_before_utc.timestamp() + NOT_BEFORE_BACKDATE_S
         ends_s = parsed.not_valid_after_utc.timestamp()

@@ -145,6 +145,7 @@ class EtcdStartRecord:
             record = json.loads(authorities.with_suffix(".started").read_bytes())
             return cls(int(record["pid"]), tuple(map(str, record["trusted"])))
         except (OSError, ValueError, KeyError, TypeError):
+            # A missing or damaged file counts as none.
             return None
 
     @staticmethod

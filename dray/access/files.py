@@ -29,7 +29,7 @@ def _merge_into_key_file(files: TlsFiles) -> None:
     """Merge the current certificate and key into one file; do nothing without a valid pair."""
     try:
         old = files.read()
-    except FailedPrecondition:
+    except FailedPrecondition:  # there is no valid pair to preserve
         return
     write_file(files.key, old.cert + old.key)
     link_file(files.cert, files.key)
@@ -38,5 +38,5 @@ def _merge_into_key_file(files: TlsFiles) -> None:
 def _are_cert_and_key_one_file(files: TlsFiles) -> bool:
     try:
         return files.cert.samefile(files.key)
-    except OSError:
+    except OSError:  # one of them is missing
         return False

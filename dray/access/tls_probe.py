@@ -84,7 +84,7 @@ def _send_preface(connection: ssl.SSLSocket) -> ProbeResult:
         return ProbeResult.ACCEPTED if connection.recv(1) else ProbeResult.CERTIFICATE_REJECTED
     except TimeoutError:
         return ProbeResult.ACCEPTED  # it is busy
-    except OSError:
+    except OSError:  # a rejection arrives as a TLS alert or a reset
         return ProbeResult.CERTIFICATE_REJECTED
 
 
@@ -115,7 +115,7 @@ def _fetch_server_certificate(address: HostPort) -> bytes:
             return connection.getpeercert(binary_form=True) or b""
     except TimeoutError as error:
         raise _make_stalled_error(address) from error
-    except OSError:
+    except OSError:  # the handshake has failed
         return b""
 
 

@@ -370,6 +370,7 @@ async def _send_and_collect(call: Any, requests: Sequence[Message]) -> list[Any]
     """Send requests until the server responds with its headers; return its replies."""
     early_response = asyncio.create_task(call.initial_metadata())
     try:
+        # The call has ended; reading it raises the cause.
         with contextlib.suppress(grpc.aio.UsageError, asyncio.InvalidStateError):
             for request in requests:
                 if early_response.done():

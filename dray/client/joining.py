@@ -149,7 +149,7 @@ async def choose_scheduler(addresses: Sequence[HostPort], text: str) -> HostPort
     if len(addresses) > 1:
         tls = Token.parse(text).create_tls_credentials(SystemClock().unix_s())
         for address in addresses:
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # try the next address
                 probe = await asyncio.to_thread(probe_scheduler, address, tls)
                 if probe is not ProbeResult.OTHER_CLUSTER:  # a new token may not be known yet
                     return address

@@ -455,7 +455,7 @@ class StreamCalls(ClientCore):
 async def _send_port_data(call: Any, data: AsyncIterable[bytes], core: ClientCore) -> None:
     """Send the outgoing data and EOF; the receiving side reports failures."""
     message = cluster_pb2.ForwardPortRequest
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # the receiving side reports the failure
         async for piece in data:
             for start in range(0, len(piece), CHUNK_BYTES_MAX):
                 await _write_message(call, message(data=piece[start:][:CHUNK_BYTES_MAX]), core)

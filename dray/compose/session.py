@@ -160,7 +160,7 @@ class LoadSession:
             content = (
                 self._file_system.read(path, bytes_max) if _is_valid_path(path) else None
             ) or b""
-        except DrayError:
+        except DrayError:  # reported when the file is loaded
             return 0, 0
         return max(content.count(b"\n"), content.count(b"\r")), len(content)
 

@@ -47,14 +47,14 @@ class ContextStore:
         try:
             with self._current_file.open("rb") as file:
                 return file.read(_FILE_BYTES_MAX).decode("utf-8", "replace").strip()
-        except OSError:
+        except OSError:  # no context is saved, or this user cannot read it
             return ""
 
     def list_names(self) -> list[str]:
         """Return the names of all contexts."""
         try:
             entries = os.listdir(self._contexts_directory)
-        except OSError:
+        except OSError:  # no context is saved, or this user cannot read it
             return []
         return sorted(name for name in entries if _CONTEXT_NAME_PATTERN.fullmatch(name))
 

@@ -18,11 +18,11 @@ def limit_heaps() -> None:
     The threads seldom allocate at the same time, because Python code runs in one at a time. With
     another C library nothing happens.
     """
-    with contextlib.suppress(OSError, AttributeError):
+    with contextlib.suppress(OSError, AttributeError):  # not glibc
         ctypes.CDLL(None).mallopt(MALLOPT_ARENA_MAX_OPTION, MALLOC_ARENAS_MAX)
 
 
 def trim_heaps() -> None:
     """Give memory back to the kernel that glibc keeps for later: some 3 MB after gRPC's import."""
-    with contextlib.suppress(OSError, AttributeError):
+    with contextlib.suppress(OSError, AttributeError):  # not glibc
         ctypes.CDLL(None).malloc_trim(0)

@@ -136,11 +136,11 @@ class _LossyStream:
         self._stream = stream
 
     def write(self, text: str) -> None:
-        with suppress(OSError):
+        with suppress(OSError):  # the log itself has failed
             self._stream.write(text)
 
     def flush(self) -> None:
-        with suppress(OSError):
+        with suppress(OSError):  # the log itself has failed
             self._stream.flush()
 
 

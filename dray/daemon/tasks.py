@@ -286,7 +286,7 @@ def _queue_signals(
     loop = asyncio.get_running_loop()
 
     def enqueue(number: signal.Signals) -> None:
-        with contextlib.suppress(asyncio.QueueFull):
+        with contextlib.suppress(asyncio.QueueFull):  # enough signals are already waiting
             received.put_nowait(number)
 
     for number in signals:

@@ -93,7 +93,7 @@ def _check_file_modes(services: Sequence[ServiceSpec], loaded: Loaded) -> Iterat
 
 
 def _is_executable(path: str) -> bool:
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # a missing file needs no note
         return bool(os.stat(path).st_mode & stat.S_IXUSR)
     return False
 

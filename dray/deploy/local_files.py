@@ -76,14 +76,14 @@ def list_copyable_files(directory: str) -> tuple[str, ...] | None:
     """Return the relative paths of all files below a directory; None if it cannot be copied."""
     try:
         return _list_files(directory)
-    except (_NotCopyableError, OSError):
+    except (_NotCopyableError, OSError):  # the caller treats the directory as not copyable
         return None
 
 
 def _read_file(path: str) -> LocalFile:
     try:
         content = DiskFiles().read(path, CONTENT_BYTES_MAX)
-    except DrayError:
+    except DrayError:  # raised below
         content = None
     if content is None:
         raise _NotCopyableError("cannot be read")

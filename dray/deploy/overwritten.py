@@ -81,7 +81,7 @@ async def warn_if_changed_by_others(
         is_confidential: Hide the values of changes.
     """
     is_replaced = False
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # only a warning depends on it
         for change in [
             change for change in changes if change.kind not in _NOT_APPLIED_CHANGE_KINDS
         ][:SERVICES_CHECKED_MAX]:

@@ -69,7 +69,7 @@ async def check_existing_compose_volumes(client: Client, project: ProjectSpec) -
 async def _are_on_nodes(client: Client, names: list[str], nodes: list[str]) -> bool:
     try:
         inventories = (await client.inspect_data(names, nodes)).inventories
-    except DrayError:
+    except DrayError:  # unconfirmed data counts as absent
         return False
     return {entry.name for inventory in inventories for entry in inventory.entries} >= set(names)
 

@@ -27,7 +27,7 @@ def is_etcd_disk_full(folder: str = "") -> bool:
         return is_etcd_disk_full(OWN_FOLDER) or is_etcd_disk_full(ETCD_FOLDER)
     try:
         disk = os.statvfs(folder)
-    except OSError:
+    except OSError:  # this host has no etcd
         return False
     return disk.f_blocks > 0 and disk.f_bavail * disk.f_frsize < ETCD_FREE_BYTES_MIN
 

@@ -19,7 +19,7 @@ def is_local_address(address: str) -> bool:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.bind((address, 0))
             probe.connect((address, _DISCARD_PORT))
-    except OSError:
+    except OSError:  # the kernel refuses a foreign address
         return False
     return True
 

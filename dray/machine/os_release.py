@@ -16,7 +16,7 @@ def read_os_ids(root: Path = Path("/")) -> tuple[str, ...]:
     """Return `ID` of os-release, then the words of `ID_LIKE`; "linux" without them. Blocks."""
     text = ""
     for name in ("etc/os-release", "usr/lib/os-release"):
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # the file is optional
             text = text or (root / name).read_text(errors="replace")
     fields = dict(re.findall(r"""^(ID|ID_LIKE)=["']?([^"'\n]{0,200})""", text, re.MULTILINE))
     ids = (*fields.get("ID", "").split(), *fields.get("ID_LIKE", "").split())

@@ -67,5 +67,5 @@ class Prober:
 def _read_change_time(path: Path) -> int:
     try:
         return path.stat().st_ctime_ns
-    except OSError:
+    except OSError:  # the file is optional
         return 0

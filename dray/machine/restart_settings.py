@@ -69,5 +69,5 @@ def is_ip_forwarding_persistent(
 def _read_text_or_empty(file: Path) -> str:
     try:
         return file.read_text(errors="replace")
-    except OSError:
+    except OSError:  # the file is optional
         return ""

@@ -57,7 +57,7 @@ def read_stale_etcd_marker(etcd_data: Path) -> StaleEtcdMarker | None:
     path = etcd_data / _MARKER_FILE_NAME
     try:
         return StaleEtcdMarker(path, parse_host_port(path.read_text("ascii", "replace").strip()))
-    except OSError:
+    except OSError:  # there is no marker
         return None
     except InvalidRequest:
         return StaleEtcdMarker(path, None)

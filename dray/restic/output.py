@@ -71,7 +71,7 @@ class Output:
         """Process a line of either stream."""
         message = None
         if line.lstrip("\r\x1b[2K").startswith("{"):
-            with contextlib.suppress(ValueError):
+            with contextlib.suppress(ValueError):  # not JSON, so it is plain text
                 message = json.loads(line[line.index("{") :])
         if message is not None:
             self._add_message(message, now_s)
@@ -151,7 +151,7 @@ class Output:
         times[request] = (first_s, now_s)
         if len(times) > _RETRIED_REQUESTS_MAX:
             del times[next(iter(times))]
-        with contextlib.suppress(InvalidRequest):
+        with contextlib.suppress(InvalidRequest):  # an unknown delay counts as none
             now_s += parse_duration(delay)
         return now_s - first_s > RETRY_TIMEOUT_S
 

@@ -179,5 +179,5 @@ def _read_usage(process_id: int) -> _Usage | None:
         counters = Path(f"/proc/{process_id}/io").read_text().split()
         status = Path(f"/proc/{process_id}/stat").read_text().rpartition(")")[2].split()
         return _Usage(int(counters[1]), int(counters[3]), int(status[11]) + int(status[12]))
-    except (OSError, IndexError):
+    except (OSError, IndexError):  # the process has exited
         return None

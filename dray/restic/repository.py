@@ -236,7 +236,7 @@ class Repository:
         """Remove or hide an incomplete snapshot, if restic saved it before it was stopped."""
         try:
             async with cleanup_timeout(_DISCARD_TIMEOUT_S):
-                with contextlib.suppress(DrayError):
+                with contextlib.suppress(DrayError):  # it is hidden below instead
                     if snapshots := await self._read_snapshots(run_tag):
                         await self._runner.run_once(Call(("forget", snapshots[0].snapshot_id)))
                     return

@@ -207,7 +207,7 @@ class Runner:
         try:
             return await asyncio.shield(preparing)
         except asyncio.CancelledError:  # the thread goes on, and opens files
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # a failed preparation leaves no files to close
                 (await preparing).files.close()
             raise
 
@@ -241,7 +241,7 @@ def _find_existing_path(directory: str, paths: Sequence[str]) -> str:
             os.lstat(os.path.join(directory, path))
         except FileNotFoundError:
             continue
-        except OSError:
+        except OSError:  # it may exist
             pass
         return path
     return ""
@@ -253,5 +253,5 @@ def _is_process_id_reused(lock: dict[str, Any]) -> bool:
         if age_s > _STALE_LOCK_AGE_S or lock["hostname"] != socket.gethostname():
             return False
         return "restic" not in Path(f"/proc/{int(lock['pid'])}/comm").read_text(errors="replace")
-    except (OSError, KeyError, ValueError):
+    except (OSError, KeyError, ValueError):  # in doubt, the lock stays
         return False

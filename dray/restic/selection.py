@@ -49,7 +49,7 @@ def parse_moment(text: str, now_unix_s: float) -> float | str:
         if match := re.fullmatch(r"([0-9]{1,5})d(.*)", text):  # Go's durations have no days
             return now_unix_s - int(match[1]) * _DAY_S - parse_duration(match[2] or "0")
         return now_unix_s - parse_duration(text)
-    with contextlib.suppress(ValueError, OverflowError):
+    with contextlib.suppress(ValueError, OverflowError):  # try the next format
         day = datetime.date.fromisoformat(text)
         return datetime.datetime.combine(day, _END_OF_DAY).timestamp()
     with contextlib.suppress(ValueError, OverflowError):

@@ -36,10 +36,10 @@ def raise_daemon_priority(proc: Path = _PROC_SELF) -> None:
     Call it before any thread starts. It does nothing without the privilege, and keeps what an init
     system or an operator has chosen.
     """
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # not permitted everywhere; it works without
         if int((proc / "oom_score_adj").read_text()) == 0:
             (proc / "oom_score_adj").write_text(str(DAEMON_OOM_SCORE))
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # not permitted everywhere; it works without
         if os.getpriority(os.PRIO_PROCESS, 0) in (0, DAEMON_NICENESS):
             os.setpriority(os.PRIO_PROCESS, 0, DAEMON_NICENESS)
             if os.getsid(0) == os.getpid():  # otherwise it would promote a user's whole shell
@@ -63,7 +63,7 @@ def wrap_as_helper(
         return tuple(command)
     wrappers = list(_find_scope_wrapper(proc) if is_bulk else ())
     if choom := shutil.which("choom"):
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # without /proc, it inherits the daemon's score
             if int((proc / "oom_score_adj").read_text()) < HELPER_OOM_SCORE:
                 wrappers += (choom, "-n", str(HELPER_OOM_SCORE), "--")
     increment = (BULK_NICENESS if is_bulk else 0) - os.getpriority(os.PRIO_PROCESS, 0)
@@ -93,7 +93,7 @@ def _find_scope_wrapper(proc: Path) -> tuple[str, ...]:
     It is tried first, because systemd may refuse. The scheduler's sandbox cannot reach systemd.
     """
     tool = shutil.which("systemd-run")
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # the helper then runs in the daemon's unit
         if tool is None or "/dray-node.service" not in (proc / "cgroup").read_text():
             return ()
         for options in (("--expand-environment=no",), ()):  # unknown before systemd 254

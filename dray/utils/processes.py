@@ -86,7 +86,7 @@ async def run_process(
             output, errors = await process.communicate(stdin or None)
         return ProgramResult.from_bytes(await process.wait(), output, errors)
     finally:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # it never started; that error is being raised
             await stop_process(await starting, interrupt_grace_s, signal.SIGINT)
 
 

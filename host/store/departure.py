@@ -88,7 +88,7 @@ class LocalEtcdMember:
     async def _is_responding(self, address: str) -> bool:
         try:
             await self._list_members([address])
-        except DrayError:
+        except DrayError:  # any failure counts as no response
             return False
         return True
 

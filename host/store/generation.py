@@ -46,6 +46,7 @@ def read_highest_generation(layout: HostLayout) -> int:
         layout.data_directory / "scheduler/scheduler.json",
         layout.node_data_directory / "identity.json",
     ):
+        # A daemon that never ran here has no valid file.
         with contextlib.suppress(OSError, ValueError, KeyError, TypeError, IndexError):
             generations.append(int(json.loads(file.read_bytes())["epoch"][0]))
     return max(generations)

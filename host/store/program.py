@@ -128,7 +128,7 @@ def find_etcdutl(minor: str, cluster_version: str) -> Path | None:
 def _read_version(command: tuple[str, ...]) -> str:
     try:
         output = run_program(command, timeout_s=VERSION_TIMEOUT_S, check=True).text
-    except OSError:
+    except OSError:  # the version is then unknown
         return ""
     match = re.search(r"(?:etcd Version|etcdutl version): (\S+)", output)
     return match[1] if match else ""

@@ -53,7 +53,7 @@ async def serve_control_requests(
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUT_S):
                     request = await loop.sock_recv(connection, MESSAGE_BYTES_MAX)
-            except (ConnectionError, TimeoutError):
+            except (ConnectionError, TimeoutError):  # the client has gone
                 continue
             response = await handle_request(request.decode(errors="replace"))
             with contextlib.suppress(ConnectionError):  # the client has stopped waiting

@@ -115,5 +115,5 @@ class LocalHost:
         try:
             async with open_node_client(self._node, self._scheduler, _PROBE_LIMITS) as client:
                 return (await client.get_cluster_info()).version == self._order.version
-        except DrayError:
+        except DrayError:  # still starting; the caller polls
             return False

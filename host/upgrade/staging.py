@@ -137,7 +137,7 @@ def run_self_test(layout: HostLayout, version: str) -> None:
 
 def _link_received_bundle(layout: HostLayout, order: UpgradeOrder, archive: Path) -> bool:
     """Return whether the node daemon has an intact copy of the bundle, which is now `archive`."""
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # the caller downloads it instead
         archive.unlink(missing_ok=True)
         archive.hardlink_to(UpgradeJob(layout.root).bundles_directory / order.sha256)
         with archive.open("rb") as file:

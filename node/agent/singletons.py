@@ -269,7 +269,7 @@ class SingletonLeaseManager:
             return replace(self._guarded_tasks[task_id], expires_at_s=until_s)
         state = self._tasks.states[task_id]
         number = signal_number("TERM")
-        with contextlib.suppress(InvalidRequest):
+        with contextlib.suppress(InvalidRequest):  # SIGTERM replaces an unknown signal
             stop_signal = self._get_attempt_spec(state).spec_entry.template.container.stop_signal
             number = signal_number(stop_signal or "TERM")
         return GuardedTask(task_id, claim.slot, until_s, state.container_id, number)

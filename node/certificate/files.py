@@ -84,6 +84,6 @@ class CertificateStore:
             try:
                 status = path.stat()
                 stamps.append((status.st_ino, status.st_mtime_ns, status.st_size))
-            except OSError:
+            except OSError:  # the file is optional
                 stamps.append((0, 0, 0))
         return tuple(stamps)

@@ -283,5 +283,5 @@ def _is_client_cert_accepted(connection: ssl.SSLSocket) -> bool:
         return bool(connection.recv(1))
     except TimeoutError:
         return True
-    except OSError:
+    except OSError:  # a rejection arrives as a TLS alert or a reset
         return False

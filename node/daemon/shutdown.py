@@ -121,7 +121,7 @@ async def _extend_timeout_periodically(address: str) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
         notify.setblocking(False)
         while True:
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):  # repeated after the interval
                 notify.sendto(
                     f"EXTEND_TIMEOUT_USEC={STOP_TIMEOUT_EXTENSION_S * 1e6:.0f}".encode(), address
                 )

@@ -150,6 +150,7 @@ class _ServerProcess:
 
     async def _hand_over_sockets(self, connection: socket.socket, bound: BoundSockets) -> None:
         """Pass the sockets to a new daemon if this server is orphaned; wait until it is done."""
+        # The new daemon has died; this server keeps serving.
         with contextlib.closing(connection), contextlib.suppress(OSError):
             if self._is_orphaned:
                 service_keys = self._server.zone.list_running_services()
@@ -270,7 +271,7 @@ def _fingerprint_file(path: Path) -> tuple[int, ...]:
     """Return a fingerprint that changes with the file; empty if the file is missing."""
     try:
         status = path.stat()
-    except OSError:
+    except OSError:  # the file is optional
         return ()
     return status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size
 
@@ -280,7 +281,7 @@ def _has_entries(directory: Path) -> bool:
     try:
         with os.scandir(directory) as entries:
             return any(entries)
-    except OSError:
+    except OSError:  # the directory is missing
         return False
 
 
@@ -391,7 +392,7 @@ class PriorityPolicy:
 
 def set_scheduling_priority(*, is_urgent: bool) -> None:
     """Set the scheduling class of this process, where that is permitted."""
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # not permitted everywhere; it works without
         if is_urgent:
             flags = os.SCHED_RR | os.SCHED_RESET_ON_FORK
             os.sched_setscheduler(0, flags, os.sched_param(1))

@@ -299,7 +299,7 @@ class Forwarder:
             if now_s - start_s >= NEXT_SERVER_DELAY_S:
                 server.demoted_until_s = now_s + UNRESPONSIVE_SERVER_PENALTY_S
             raise
-        except OSError:
+        except OSError:  # treated like a timeout
             response = None
         if isinstance(response, UpstreamResponse):
             server.demoted_until_s = 0.0

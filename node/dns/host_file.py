@@ -13,5 +13,5 @@ def read_resolv_conf(path: Path) -> str:
     try:
         with path.open("rb") as file:
             return file.read(RESOLV_CONF_BYTES_MAX).decode("utf-8", "replace")
-    except OSError:
+    except OSError:  # the file is optional
         return ""

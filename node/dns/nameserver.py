@@ -334,7 +334,7 @@ class DnsServer:
         def reply(answer: bytes) -> None:
             try:
                 udp_socket.sendto(answer, source)
-            except OSError:
+            except OSError:  # counted; the client retries
                 self.counts.unsent += 1
 
         result = self.resolve(data, source[0], None)
@@ -355,7 +355,7 @@ class DnsServer:
         while True:
             try:
                 connection, source = await loop.sock_accept(listener)
-            except OSError:
+            except OSError:  # out of files or memory, or the client has gone
                 await self._clock.sleep(ACCEPT_RETRY_DELAY_S)
                 continue
             client = source[0]
@@ -370,6 +370,7 @@ class DnsServer:
     async def _serve_tcp(self, connection: socket.socket, client: str) -> None:
         """Answer the queries of a connection, one after the other, until it is idle or ends."""
         try:
+            # The client has gone, or is idle.
             with contextlib.closing(connection), contextlib.suppress(OSError, TimeoutError):
                 while True:
                     async with asyncio.timeout(TCP_IDLE_TIMEOUT_S):

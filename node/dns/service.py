@@ -186,7 +186,7 @@ class NodeDns:
             Unavailable: A listen address is in use, or the process cannot be started.
         """
         if self._members_file is not None:
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # only a cache of what gossip brings
                 data = await asyncio.to_thread(read_file, self._members_file)
                 self._known_members.load(data or b"")
         bound = await self._inherit_or_bind_sockets()

@@ -176,7 +176,7 @@ class Fence:
 
     async def _request(self, request: dict[str, Any], timeout_s: float) -> dict[str, Any] | None:
         """Return the process's response; None: it is not running, or does not respond."""
-        with contextlib.suppress(OSError, ValueError):
+        with contextlib.suppress(OSError, ValueError):  # any failure counts as no response
             async with asyncio.timeout(timeout_s):
                 reader, writer = await asyncio.open_unix_connection(
                     self._files.socket, limit=MESSAGE_BYTES_MAX

@@ -179,6 +179,7 @@ class FenceProcess:
                 await self._store_due.wait()
 
     def _read_renewals(self) -> dict[str, Any]:
+        # A missing or damaged file counts as none.
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError):
             saved: dict[str, Any] = json.loads(self._files.renewals.read_bytes())
             if saved["boot_id"] == self._boot_id:
@@ -229,10 +230,10 @@ class FenceProcess:
         for _ in range(DATAGRAM_BATCH_MAX):
             try:
                 data, sender = udp.recvfrom(DATAGRAM_BYTES_MAX)
-            except OSError:
+            except OSError:  # no datagram is waiting
                 break
             if (response := self._keeper.receive(data, self._now_s())) is not None:
-                with contextlib.suppress(OSError):
+                with contextlib.suppress(OSError):  # UDP may lose a datagram
                     udp.sendto(response, sender)
         self._save_renewals()
         if self._keeper.find_unstored() is not None:

@@ -88,12 +88,12 @@ def stop_writer(writer: Writer, number: int, records: Path) -> None:
     with contextlib.suppress(OSError):  # the signal matters more than its record
         record.touch(exist_ok=False)
         is_new = True
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # the container has exited
         signal_container(writer.container_id, number)
         for freezer in writer.freezers if number == SIGKILL_NUMBER else ():
             Path(freezer, "freezer.state").write_bytes(b"THAWED")
     if is_new:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # the next stop prunes again
             by_age = sorted(records.iterdir(), key=lambda path: path.stat().st_mtime)
             for path in by_age[:-STOPPED_RECORDS_MAX]:
                 path.unlink()

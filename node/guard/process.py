@@ -99,6 +99,7 @@ def _list_processes(container_id: str) -> Iterator[tuple[int, int]]:
     """Yield (start time, pid) for each process of a container."""
     for name in os.listdir("/proc"):
         if name.isdecimal() and _is_in_container(int(name), container_id):
+            # The process has exited.
             with contextlib.suppress(OSError), open(f"/proc/{name}/stat", "rb") as file:
                 yield int(file.read().rpartition(b")")[2].split()[19]), int(name)
 
@@ -107,7 +108,7 @@ def _is_in_container(pid: int, container_id: str) -> bool:
     try:
         with open(f"/proc/{pid}/cgroup", "rb") as file:  # names there may be any bytes
             return container_id.encode() in file.read()
-    except OSError:
+    except OSError:  # the process has exited
         return False
 
 
@@ -155,6 +156,7 @@ def daemonize() -> None:
     devnull = os.open(os.devnull, os.O_RDWR)
     for number in range(3):
         os.dup2(devnull, number)
+    # Not permitted everywhere; it works without.
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as file:
         file.write("-1000")
 

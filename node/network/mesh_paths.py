@@ -211,7 +211,7 @@ def _receive(opened: socket.socket, respond: Callable[[bytes, HostPort], Datagra
     for _ in range(_DATAGRAMS_PER_READ_MAX):
         try:
             data, control, _, source = opened.recvmsg(_DATAGRAM_BYTES_MAX, socket.CMSG_SPACE(20))
-        except OSError:
+        except OSError:  # no datagram is waiting
             return
         if (reply := respond(data, HostPort(source[0], source[1]))) is not None:
             # From the address that was called, as WireGuard does, but by any interface.
@@ -220,7 +220,7 @@ def _receive(opened: socket.socket, respond: Callable[[bytes, HostPort], Datagra
                 (level, kind, info[:16] + bytes(4) if is_ipv6 else bytes(4) + info[4:])
                 for level, kind, info in control
             ]
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):  # UDP may lose a datagram
                 opened.sendmsg([reply.data], control, 0, source)
 
 
@@ -229,6 +229,7 @@ def find_local_hosts(destinations: Iterable[str]) -> list[str]:
     sources = []
     for host in (*destinations, _ANY_IPV6_HOST):
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
+        # No route, or no IPv6.
         with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect((host, 1))
             sources.append(probe.getsockname()[0])
@@ -239,7 +240,7 @@ def resolve_hosts(hosts: Iterable[str]) -> list[str]:
     """Return the IP addresses of names or addresses, as far as they resolve. Blocks."""
     addresses = []
     for host in hosts:
-        with contextlib.suppress(OSError, UnicodeError):
+        with contextlib.suppress(OSError, UnicodeError):  # the name does not resolve now
             entries = socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM)
             addresses += [str(entry[4][0]) for entry in entries]
     return list(dict.fromkeys(addresses))

@@ -27,7 +27,7 @@ class MovedMemberRoutes:
     def load(self, layout: AddressLayout) -> MovedMembers:
         """Return the state that an earlier daemon left."""
         moved = MovedMembers()
-        with contextlib.suppress(DrayError):
+        with contextlib.suppress(DrayError):  # only a cache of what gossip brings
             moved.load(read_file(self._path) or b"")
         self._routed = set(filter(layout.is_local_address, moved.targets))
         self._applied = None if moved.services else ({}, {})

@@ -11,6 +11,7 @@ from typing import Final
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.node.interfaces import PublicKeys
@@ -57,7 +58,7 @@ class WireGuardKeys:
 
         Unlike the other methods, it does not block and may be called at any time.
         """
-        with contextlib.suppress(KeyError, ValueError):
+        with contextlib.suppress(KeyError, ValueError):  # such a peer is not probed
             peer = X25519PublicKey.from_public_bytes(base64.b64decode(public_key))
             return hmac.digest(self._keys[number].exchange(peer), b"dray path probes", "sha256")
         return None
@@ -72,7 +73,7 @@ class WireGuardKeys:
         for path in {*self._directory.glob(_FILE_PATTERN.format("*"))} - {
             *map(self._get_path, kept)
         }:
-            with contextlib.suppress(OSError):
+            with log_failure(self._log, "old WireGuard key not deleted", OSError):
                 path.unlink()
 
     def _get_path(self, number: int) -> Path:

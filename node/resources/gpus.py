@@ -75,7 +75,7 @@ class NvidiaGpus:
 
     def _read_driver_files(self) -> tuple[Gpu, ...]:
         gpus = []
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # the driver was unloaded meanwhile
             for path in sorted(self._directory.glob("*/information"))[:GPUS_MAX]:
                 gpu = parse_driver_information(path.read_text(encoding="ascii", errors="replace"))
                 if gpu is not None:

@@ -238,7 +238,7 @@ class HostMonitor:
     async def _find_container_cgroup(self, container_id: str) -> CgroupFiles | None:
         try:
             container = await self._runtime.inspect(container_id, seen_within_s=INSPECT_CACHE_TTL_S)
-        except (Unavailable, DeadlineExceeded, PeerMisbehaved):
+        except (Unavailable, DeadlineExceeded, PeerMisbehaved):  # the next sample tries again
             return None
         if container is None or not container.pid:
             return None
@@ -342,7 +342,7 @@ def _read_listening_ports(pids: Mapping[str, int]) -> dict[str, tuple[int, ...]]
     """Return the listening ports of containers, without those that have just ended."""
     ports = {}
     for container_id, pid in pids.items():
-        with contextlib.suppress(Unavailable):
+        with contextlib.suppress(Unavailable):  # the container has exited
             ports[container_id] = listening_ports(pid)[:PORTS_PER_TASK_MAX]
     return ports
 

@@ -71,7 +71,7 @@ def read_disk(path: str) -> DiskReading:
     """Read the file system of a path; its size is 0 if it cannot be read."""
     try:
         status = os.statvfs(path)
-    except OSError:
+    except OSError:  # 0 means unknown
         return DiskReading(path, 0, 0)
     return DiskReading(
         path,
@@ -86,7 +86,7 @@ def find_containerd_root(config: Path = _CONTAINERD_CONFIG) -> str:
     """Return the data directory of the host's containerd: configured, or the default."""
     try:
         root = tomllib.loads(config.read_text(encoding="utf-8")).get("root")
-    except (OSError, ValueError):
+    except (OSError, ValueError):  # the file is optional
         root = None
     return root if isinstance(root, str) and root else _CONTAINERD_DIRECTORY
 
@@ -189,7 +189,7 @@ def read_task_counters(group: CgroupFiles, at_s: float) -> TaskReading | None:
         memory = int(_read_bytes(group.memory))
         stat = _read_bytes(group.memory_stat)
         cpu_ns = _parse_counter(cpu, b"usage_usec") * 1000 if group.is_v2 else int(cpu)
-    except (OSError, ValueError):
+    except (OSError, ValueError):  # the container has exited
         return None
     unused = _parse_counter(stat, b"inactive_file" if group.is_v2 else b"total_inactive_file")
     received, sent, sent_packets = _read_network_counters(group.pid)
@@ -227,7 +227,7 @@ def read_container_counters(group: CgroupFiles) -> ContainerCounters | None:
         memory = int(_read_bytes(group.memory))
         stat = _read_bytes(group.memory_stat)
         cpu_s = _parse_counter(cpu, b"usage_usec") / 1e6 if group.is_v2 else int(cpu) / 1e9
-    except (OSError, ValueError):
+    except (OSError, ValueError):  # the container has exited
         return None
     if group.is_v2:
         user_s, system_s = (
@@ -323,7 +323,7 @@ def _read_or_empty(path: Path) -> bytes:
     """Return the content of a small file; empty if it cannot be read."""
     try:
         return _read_bytes(path)
-    except OSError:
+    except OSError:  # not every kernel has it, and processes exit
         return b""
 
 
@@ -332,7 +332,7 @@ def _read_mountinfo() -> str:
     try:
         with open("/proc/self/mountinfo", encoding="utf-8", errors="replace") as file:
             text = file.read(_MOUNTINFO_BYTES_MAX)
-    except OSError:
+    except OSError:  # not every kernel has it, and processes exit
         return ""
     return text if len(text) < _MOUNTINFO_BYTES_MAX else ""
 
@@ -342,5 +342,5 @@ def _read_text(path: str | Path) -> str:
     try:
         with open(path, encoding="ascii", errors="replace") as file:
             return file.read(_FILE_BYTES_MAX)
-    except OSError:
+    except OSError:  # not every kernel has it, and processes exit
         return ""

@@ -59,13 +59,13 @@ def open_pidfd(process_id: int, container_id: str) -> int | None:
         return None
     try:
         descriptor = open_process(process_id)
-    except OSError:
+    except OSError:  # the process has exited, or is not visible from here
         return None
     try:
         # After opening: before that, the id may have been reused for another process.
         if container_id in Path(f"/proc/{process_id}/cgroup").read_text():
             return descriptor
-    except OSError:
+    except OSError:  # the process has exited, or is not visible from here
         pass
     os.close(descriptor)
     return None
@@ -106,7 +106,7 @@ def _open_socket_in_container(
         return None
     try:
         return open_socket_beside_process(container.pid, family, socket.SOCK_STREAM)
-    except OSError:
+    except OSError:  # its network namespace is gone, or cannot be entered
         return None
     finally:
         os.close(process)
@@ -116,6 +116,6 @@ def read_default_pids_limit(kernel_dir: Path = Path("/proc/sys/kernel")) -> int:
     """Return a container's share of the threads that the kernel allows, which grow with memory."""
     limits = []
     for name in ("pid_max", "threads-max"):
-        with contextlib.suppress(OSError, ValueError):
+        with contextlib.suppress(OSError, ValueError):  # the minimum applies
             limits.append(int((kernel_dir / name).read_text()))
     return max(DEFAULT_PIDS_MIN, min(limits, default=0) // _NODE_FRACTION)

@@ -74,6 +74,7 @@ async def renew_overdue_leases(
             accepts_deputy=True,
         )
         addresses = session.list_scheduler_addresses()
+        # The leases then expire, unless the leader renews them.
         with contextlib.suppress(DrayError):
             tls = await settings.certificate.read_async() if settings.certificate else None
             response = await ask_schedulers(

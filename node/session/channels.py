@@ -71,7 +71,7 @@ async def query_original_host(
         async with open_stub(address, tls, insecure=insecure) as stub:
             try:
                 return (await stub.CheckIdentity(request, timeout=CHECK_TIMEOUT_S)).original_address
-            except grpc.aio.AioRpcError:
+            except grpc.aio.AioRpcError:  # any failure counts as no response
                 return None
 
     return await _ask_all(schedulers, ask)

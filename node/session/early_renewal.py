@@ -43,13 +43,14 @@ def save_contacts(
     """Store whom the next daemon asks, in a form that is quick to read. Blocks; never fails."""
     addresses = [str(address) for address in dict.fromkeys((*schedulers, *settings.scheduler))]
     data = json.dumps({"cluster_id": cluster_id, "node_id": node_id, "schedulers": addresses})
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # only a head start; the session renews leases too
         make_directory(get_directory(settings))
         write_file(get_directory(settings) / CONTACTS_FILE_NAME, data.encode(), is_lasting=False)
 
 
 async def renew_before_start(settings: NodeSettings) -> None:
     """Renew the stored leases, unless another daemon still runs and writes them."""
+    # Only a head start; the session renews leases too.
     with contextlib.suppress(DrayError, OSError):
         await asyncio.to_thread(os.stat, get_directory(settings) / DEADLINES_FILE_NAME)
         lock = await asyncio.to_thread(lock_directory, settings.data_dir)
@@ -65,6 +66,7 @@ async def renew_stored_leases(settings: NodeSettings) -> None:
     The caller holds the data directory's lock, and nothing else writes the deadlines yet.
     """
     directory, files = get_directory(settings), settings.tls_files
+    # Only a head start; the session renews leases too.
     with contextlib.suppress(DrayError, OSError, ValueError, LookupError, TypeError):
         deadlines = await asyncio.to_thread(_read_json, directory / DEADLINES_FILE_NAME)
         sent_at_s = _boottime_s()

@@ -79,7 +79,7 @@ class RelayServer:
 
     def open(self, message: node_pb2.OpenRelay, leader: HostPort) -> None:
         """Queue a relay to be opened; beyond the limit it is dropped, and its user times out."""
-        with contextlib.suppress(asyncio.QueueFull):
+        with contextlib.suppress(asyncio.QueueFull):  # its user times out
             self._pending_relays.put_nowait((message, leader))
 
     async def run(
@@ -276,6 +276,7 @@ class Relay:
 
     async def forward_input(self, receive: Callable[[RelayInput], Awaitable[None]]) -> None:
         """Pass on what the leader sends, until the call ends or breaks."""
+        # The call has already ended.
         with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
             while (message := await self.read()) is not None:
                 await receive(message)
@@ -333,6 +334,7 @@ class Relay:
         await self.run_until_closed(send_all())
 
     async def _discard_input(self) -> None:
+        # The call has already ended.
         with contextlib.suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
             if self._archive_read is not None:
                 await self._archive_read
@@ -362,7 +364,7 @@ class Relay:
                 with contextlib.suppress(ConnectionError):  # the other direction reports the close
                     writer.write(piece)
                     await writer.drain()
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):  # the peer has already closed the connection
                 writer.write_eof()
 
         directions = (asyncio.create_task(send()), asyncio.create_task(receive()))

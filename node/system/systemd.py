@@ -43,7 +43,7 @@ def start_detached(command: tuple[str, ...], name: str, description: str) -> boo
         name: The prefix of the scope's unit name.
     """
     for candidate in dict.fromkeys((wrap_in_systemd_scope(command, name, description), command)):
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # try the next command
             run_program(candidate, timeout_s=START_TIMEOUT_S, stdout=None, stderr=None, check=True)
             return True
     return False

@@ -176,7 +176,7 @@ class Channel:
                 self._write(kind, payload)
         heartbeats = asyncio.create_task(self._send_heartbeats(writer), name="transfer heartbeats")
         try:
-            with contextlib.suppress(OSError, EOFError):
+            with contextlib.suppress(OSError, EOFError):  # the source reconnects and resumes
                 await self._read_frames(reader, writer)
         except PeerMisbehaved as error:
             self.close(error)

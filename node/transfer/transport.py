@@ -180,6 +180,7 @@ class Listener:
         await cancel_and_discard(*self._tasks)
 
     async def _serve_connection(self, connection: socket.socket) -> None:
+        # The source reconnects and resumes.
         with contextlib.suppress(OSError, EOFError), contextlib.ExitStack() as cleanup:
             async with asyncio.timeout(HANDSHAKE_TIMEOUT_S):
                 if self._context is None:

@@ -65,7 +65,7 @@ def main(action: str, directory: str, uid: str, gid: str, staging: str = "") -> 
                     remove_tree(leftover)
     except (DrayError, OSError) as error:
         failure = _find_root_cause(error)
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # the daemon has closed the pipe
             print(json.dumps([failure.code.value, failure.message]), file=sys.stderr)
         return 1
     return 0

@@ -67,7 +67,7 @@ async def compare_generations(
     try:
         stub = node_pb2_grpc.ManagerServiceStub(channel)
         return (await stub.CompareGenerations(request, timeout=timeout_s)).generation
-    except grpc.aio.AioRpcError:
+    except grpc.aio.AioRpcError:  # any failure counts as no response
         return None
     finally:
         await channel.close(0.0)

@@ -196,6 +196,7 @@ async def _send_response_headers(context: Any) -> None:
 
 async def _stop_upload(context: Any) -> None:
     """Discard the rest of an interrupted upload: a client that still writes may lose the status."""
+    # The call's own error is the one to report.
     with contextlib.suppress(TimeoutError, grpc.aio.InternalError):
         async with asyncio.timeout(_UPLOAD_STOP_TIMEOUT_S):
             await _send_response_headers(context)

@@ -260,7 +260,7 @@ class Committer:
             if (
                 draft.staged_operations
             ):  # already committed: if applying fails, the next writer finishes it
-                with contextlib.suppress(DrayError):
+                with contextlib.suppress(DrayError):  # the next writer reports a lasting failure
                     if (done := await finish_staged_change(self._store, draft.project)) is not None:
                         await self._try_wait_for_mirror(done)
             return WriteOutcome(draft.reply, outcome.revision)
@@ -334,7 +334,7 @@ class Committer:
         """Look up the stored response once; without it the write may still be applied."""
         try:
             earlier = await self.find_earlier_outcome(intent)
-        except DrayError:
+        except DrayError:  # the write stays ambiguous, which is raised below
             earlier = None
         if earlier is not None:
             return earlier

@@ -223,7 +223,7 @@ async def with_leader_reports(peers: Peers, state: ClusterState, request: Any) -
     ):
         return state
     query = cluster_pb2.ListTasksRequest(header=request.header, project=project)
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # writes must work without a leader
         message = await peers.call_leader("ListTasks", query, LEADER_QUERY_TIMEOUT_S)
         response = from_proto(message, ListTasksResponse)
         if response.header.is_observed and not response.next_page_token:

@@ -147,7 +147,7 @@ class SingletonLeaseGranter:
         try:
             async with asyncio.timeout(LEADER_CHECK_TIMEOUT_S):
                 return all((await wait_for_first(compare_key(), read_key())).values())
-        except (DrayError, TimeoutError):
+        except (DrayError, TimeoutError):  # in doubt, no lease is granted
             return False
 
 
@@ -156,14 +156,14 @@ async def _read_deputy_leases(store: Store, *, is_needed: bool) -> list[GrantCla
     try:
         async with asyncio.timeout(LEADER_CHECK_TIMEOUT_S):
             return await list_deputy_leases(store) if is_needed else None
-    except (DrayError, TimeoutError):
+    except (DrayError, TimeoutError):  # the caller handles unknown leases
         return None
 
 
 def _may_have_extended_leases(mirror: StoreCache) -> bool:
     try:
         upgrade = mirror.snapshot.upgrade
-    except Unavailable:
+    except Unavailable:  # the mirror resyncs; assume the longer leases
         return True
     return upgrade is not None and upgrade.has_extended_leases
 

@@ -199,14 +199,14 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
     def _node_name_of(self, node_id: NodeId) -> str:
         """Return a node's name; its id if it is not registered, or the mirror is resyncing."""
-        with contextlib.suppress(Unavailable):
+        with contextlib.suppress(Unavailable):  # the mirror is resyncing
             if (record := self._get_snapshot().nodes.get(node_id)) is not None:
                 return record.name
         return node_id
 
     def _registered_node_ids(self) -> frozenset[NodeId]:
         """Return the registered nodes; the last known ones while the mirror resyncs."""
-        with contextlib.suppress(Unavailable):
+        with contextlib.suppress(Unavailable):  # the mirror is resyncing
             nodes = self._get_snapshot().nodes
             if nodes is not self._cached_node_records:
                 self._cached_node_records, self._cached_node_ids = nodes, frozenset(nodes)
@@ -332,6 +332,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
 
         It waits while there is no leader, or the node finds the leader's host silent.
         """
+        # The node is redirected, and calls again.
         with contextlib.suppress(TimeoutError, Unavailable):
             async with asyncio.timeout(ELECTION_WAIT_TIMEOUT_S):
                 while self._streams is None and self._has_lost_leader(hello):

@@ -37,7 +37,7 @@ async def store_recovery_token(
     for name, item in items.items():
         try:
             roles[name] = decode_as(item, User).role
-        except DrayError:
+        except DrayError:  # a damaged user must not prevent the recovery
             roles[name] = None
     name = choose_admin_name(admin, roles)
     token_ca = token.derive_ca(now_unix_s)

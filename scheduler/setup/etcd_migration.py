@@ -363,7 +363,7 @@ def _convert_value(item: Item, stores: MigrationStores, generation: int) -> byte
                 for write in decode_as(item, StagedRecord).writes
             )
             return encode(StagedRecord(writes))
-    except DrayError:
+    except DrayError:  # one damaged record must not stop the migration
         pass
     return item.value
 

@@ -177,7 +177,7 @@ async def check_single_etcd_cluster(store: Store, servers: Mapping[str, Store]) 
         await store.commit(Txn((), (Put(_PROBE_KEY, b"", lease),)))
         outsiders = []
         for address, server in servers.items():
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # an unreachable server proves nothing
                 if (await server.get(_PROBE_KEY)).item is None:
                     outsiders.append(address)
     finally:
@@ -267,7 +267,7 @@ async def _stop_job_runs(store: Store) -> set[ServiceKey]:
     """
     runs = set()
     for item in (await store.list(prefix_of(KeyKind.SERVICE))).items:
-        with contextlib.suppress(DamagedValue):
+        with contextlib.suppress(DamagedValue):  # one damaged record must not stop the restore
             record = decode_as(item, ServiceRecord)
             if record.spec.dray.run is None:
                 continue

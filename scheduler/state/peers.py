@@ -167,6 +167,7 @@ async def _forward_requests(first: Any, requests: AsyncIterator[Any], call: Any)
             await call.write(request)
         await call.done_writing()
     except (grpc.aio.AioRpcError, grpc.aio.UsageError, asyncio.InvalidStateError):
+        # The receiving side reports the failure.
         async for _ in requests:
             continue
 

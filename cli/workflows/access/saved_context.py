@@ -63,7 +63,7 @@ async def fetch_user(hosts: Sequence[HostPort], tls: Tls, name: str) -> User | N
     try:
         async with Client(hosts[:1], tls=tls, limits=_CLIENT_TIMEOUTS) as client:
             users = (await client.list_users()).users
-    except DrayError:
+    except DrayError:  # the context is usable without the record
         return None
     return next((user for user in users if user.name == name), None)
 

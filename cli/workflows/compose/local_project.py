@@ -41,7 +41,7 @@ def load_local_project(args: argparse.Namespace, context: Context, project: str)
     selection = select_files(argparse.Namespace(**vars(args), allow_ignored=True))
     try:
         request = build_load_request(selection, environment, str(Path.cwd()), files, sources)
-    except DrayError:
+    except DrayError:  # the command also works without the file
         return None
     if any(Path(path).is_fifo() for path in (*request.files, *(request.env_files or ()))):
         return None  # it may have been read for the project's name

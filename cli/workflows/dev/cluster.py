@@ -201,13 +201,13 @@ class DevCluster:
 
     async def _has_leader(self) -> bool:
         async with Client([self._settings.api_address], limits=_CLIENT_TIMEOUTS) as client:
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # still starting; the caller polls
                 return (await client.get_status()).leader is not None
         return False
 
     async def _has_ready_node(self) -> bool:
         async with Client([self._settings.api_address], limits=_CLIENT_TIMEOUTS) as client:
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # still starting; the caller polls
                 nodes = (await client.list_nodes()).nodes
                 return any(node.condition is NodeCondition.READY for node in nodes)
         return False
@@ -252,7 +252,7 @@ def _create_port_probe(port: int) -> Callable[[], Awaitable[bool]]:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 _, writer = await asyncio.open_connection(LOOPBACK_HOST, port)
-        except (OSError, TimeoutError):
+        except (OSError, TimeoutError):  # still starting; the caller polls
             return False
         writer.close()
         return True

@@ -149,7 +149,7 @@ async def list_proxy_nodes(client: Client, nodes: Sequence[Node]) -> set[str]:
     """Return the names of the nodes whose proxy runs, as far as the user may see that."""
     try:
         tasks = (await client.list_tasks(PROXY.project)).tasks
-    except DrayError:
+    except DrayError:  # a tenant may not list the proxies
         return set()
     running = {task.node_id for task in tasks if task.state is SlotState.RUNNING}
     return {node.record.name for node in nodes if node.record.node_id in running}

@@ -228,6 +228,6 @@ async def _run_in_workspace(context: Context, step: Callable[[Workspace], Path])
 def _rank_by_age(path: Path) -> tuple[Version, float]:
     """Order by release, then by time: the commits in the versions of builds have no order."""
     release = Version("0")
-    with contextlib.suppress(InvalidVersion):
+    with contextlib.suppress(InvalidVersion):  # a name without a version ranks oldest
         release = Version(path.name.split("-")[1].partition("+")[0])
     return release, path.stat().st_mtime

@@ -124,7 +124,7 @@ async def open_remote_setup(
 def _raise_descriptor_limit() -> None:
     """Make room for a connection to every node: each takes three, and macOS grants 256."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):
+    with contextlib.suppress(ValueError, OSError):  # the current limit suffices for fewer nodes
         resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, _DESCRIPTORS), hard))
 
 

@@ -96,12 +96,13 @@ def _is_input_redirected() -> bool:
     """Return whether standard input is a file, a pipe or a socket."""
     try:
         return sys.stdin is not None and not stat.S_ISCHR(os.fstat(sys.stdin.fileno()).st_mode)
-    except (OSError, ValueError):
+    except (OSError, ValueError):  # standard input is closed
         return False
 
 
 def _has_unread_input() -> bool:
     """Return whether redirected input holds data now; ssh and CI pass a pipe that stays empty."""
+    # Without this ioctl, assume that there is input.
     with contextlib.suppress(ImportError, OSError):
         import fcntl
         import termios

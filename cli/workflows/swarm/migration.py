@@ -195,6 +195,7 @@ class Migrator:
             async with asyncio.timeout(_EARLY_START_TIMEOUT_S):
                 await self._apply_and_wait(parts, credentials, ignores_ports=True)
         except (TimeoutError, FailedPrecondition):
+            # Only a head start; they are awaited again later.
             pass
 
     async def _apply_and_wait(

@@ -146,7 +146,7 @@ async def _wait_until_healthy(client: Client, switched: Sequence[str], timeout_s
 
 
 async def _find_health_problem(client: Client, switched: Sequence[str]) -> str:
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # reported below
         status, nodes = await client.get_status(), (await client.list_nodes()).nodes
         if unhealthy := [server.endpoint for server in status.etcd if not server.is_healthy]:
             return f"etcd members are not healthy: {format_names(unhealthy)}"

@@ -117,7 +117,7 @@ async def list_shutdown_warnings(client: Client, nodes: Sequence[str]) -> list[s
     try:
         async with asyncio.timeout(_RISKS_TIMEOUT_S):
             reply = await client.check_drain(nodes, is_quick=True)
-    except (DrayError, TimeoutError):
+    except (DrayError, TimeoutError):  # the result says so
         return ["what a shutdown would take down is unknown: `dray cluster risks`"]
     # Without a quorum nothing would move, but the drain moves those tasks before the shutdown.
     risks = (risk for risk in reply.risks if not (risk.kind == "quorum" and risk.project))

@@ -58,7 +58,7 @@ class ExitPoller:
                 services = (await self._client.list_services(self._project)).services
             except NotFound:
                 services = ()
-            except Unavailable:
+            except Unavailable:  # a failover; retried until the timeout
                 continue
             by_name = {service.record.spec.name: service for service in services}
             self.services = {name: by_name[name] for name in self._revisions if name in by_name}

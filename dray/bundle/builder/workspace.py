@@ -105,7 +105,7 @@ class Workspace:
     def prune(self) -> None:
         """Remove the results that no build has used for `UNUSED_KEPT_S`."""
         for lock in self.directory.glob("*.lock"):
-            with contextlib.suppress(OSError), lock.open() as file:
+            with contextlib.suppress(OSError), lock.open() as file:  # the next build prunes again
                 path, trash = lock.with_suffix(""), lock.with_suffix(".partial")
                 is_unused = self._clock.unix_s() - path.stat().st_mtime > UNUSED_KEPT_S
                 if is_unused and _ENTRY_NAME.fullmatch(path.name) and _try_lock(file.fileno()):

@@ -284,7 +284,7 @@ class ConfigCursor:
         try:
             if not isinstance(self.value, bool):
                 return float(self.value)  # type: ignore[arg-type]
-        except (TypeError, ValueError):
+        except (TypeError, ValueError):  # reported below
             pass
         self.report_deploy_error(f"must be a number, not {self.value!r}")
         return default

@@ -100,7 +100,7 @@ class DataDirectory:
         `dray node doctor` calls this while the daemon runs, so a broken file is not renamed.
         """
         data = read_file(self.path / "network.json")
-        with contextlib.suppress(FailedPrecondition):
+        with contextlib.suppress(FailedPrecondition):  # a missing or damaged file counts as none
             return None if data is None else unpack_network(data)
         return None
 

@@ -97,14 +97,16 @@ class LogArchive:
 
     def _scan(self) -> tuple[list[ArchivedLog], dict[ServiceKey, int]]:
         logs, losses = [], {}
+        # The directory is created with the first log.
         with contextlib.suppress(OSError), os.scandir(self._directory) as entries:
             for entry in entries:
-                with contextlib.suppress(OSError):
+                with contextlib.suppress(OSError):  # one unreadable file must not hide the others
                     status = entry.stat()
                     if log := parse_file_name(entry.name, status.st_mtime, status.st_size):
                         logs.append(log)
                     elif entry.name.endswith(_DRAFT_SUFFIX):  # of a killed daemon
                         os.unlink(entry)
+        # A missing or damaged file counts as none.
         with contextlib.suppress(DrayError, ValueError, TypeError):
             rows = json.loads(read_file(self._directory / _LOSSES_FILE) or b"[]")
             losses = {ServiceKey(project, name): int(unix_ns) for project, name, unix_ns in rows}
@@ -153,7 +155,7 @@ class LogArchive:
         """Return the size limit, lowered so that the archive never makes the disk run low."""
         try:
             disk = await asyncio.to_thread(shutil.disk_usage, self._directory.parent)
-        except OSError:
+        except OSError:  # the configured limit still applies
             return self.retention.bytes_max
         used_bytes = sum(log.size_bytes for log in self._logs.values())
         spare_bytes = used_bytes + disk.free - 2 * free_bytes_min(disk.total)
@@ -190,7 +192,7 @@ class LogArchive:
 
     def _delete(self, logs: Iterable[ArchivedLog]) -> None:
         for log in logs:
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):  # the next start finds the file again
                 (self._directory / log.file_name).unlink()
 
     async def _import_job_outputs(self) -> None:

@@ -137,7 +137,7 @@ class LogArchiver:
             self._runtime.logs(container_id, LogQuery(tail_lines=LINES_MAX)) as chunks,
             contextlib.AsyncExitStack() as held,
         ):
-            with contextlib.suppress(TimeoutError, DrayError):
+            with contextlib.suppress(TimeoutError, DrayError):  # the caller records the gap
                 async with asyncio.timeout_at(deadline_at_s):
                     if not await draft.fill_block(chunks):
                         return True

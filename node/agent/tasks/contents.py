@@ -213,7 +213,7 @@ def _digest_path(path: Path) -> Path:
 def _find_current_file(paths: Iterable[Path], request: ContentFileRequest) -> Path | None:
     """Return where the file exists with this content, or None."""
     for path in paths:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # an unreadable file is written again
             if path.exists() and _digest_path(path).read_bytes() == request.content.digest:
                 return path
     return None

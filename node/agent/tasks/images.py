@@ -350,5 +350,5 @@ def read_emulated_architectures(directory: Path = BINFMT_DIRECTORY) -> frozenset
             for path in directory.iterdir()
             if path.name not in ("register", "status")
         )
-    except OSError:
+    except OSError:  # the emulators are then unknown
         return None

@@ -99,7 +99,7 @@ class KnownMembers:
     def load(self, data: bytes) -> None:
         """Add what an earlier daemon knew; damaged data is ignored."""
         loaded: dict[ServiceKey, ServiceFacts] = {}
-        with contextlib.suppress(ValueError, TypeError):
+        with contextlib.suppress(ValueError, TypeError):  # only a cache of what gossip brings
             for project, service, slot, vip, task_id, networks, aliases in json.loads(data):
                 endpoint = Endpoint(
                     SlotKey(str(project), str(service), int(slot)),

@@ -61,7 +61,7 @@ async def serve_attach(node: Node, relay: Relay, start: ExecStart) -> None:
 
 async def _kill(node: Node, container_id: str, spec: ContainerSpec) -> bool:
     """Kill a container whose input was cut off; return False if the engine is unreachable."""
-    with contextlib.suppress(DrayError):
+    with contextlib.suppress(DrayError):  # the result tells the caller
         decision = decide_stop(StopCause.DETACHED)
         await stop_container(node.runtime, node.clock, container_id, spec, decision)
         return True

@@ -200,7 +200,7 @@ async def connect_to_container_port(
         yield reader, writer
     finally:
         writer.close()
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # the peer has already closed the connection
             await writer.wait_closed()
 
 

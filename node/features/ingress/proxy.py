@@ -135,7 +135,7 @@ class ProxyConfigurator:
         """Return the inode and creation time of the admin socket; None if there is none."""
         try:
             status = self._config_path.with_name(SOCKET).stat()
-        except OSError:
+        except OSError:  # the proxy has not created it yet
             return None
         return status.st_ino, status.st_mtime_ns
 

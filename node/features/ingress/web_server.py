@@ -7,7 +7,6 @@ again, so nodes that nobody visits spend no memory on it. It gets no credential 
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import os
 import socket
@@ -21,6 +20,7 @@ from dray.clock import Clock
 from dray.cluster.ingress import FOLDER
 from dray.cluster.node_messages import WebServerConfig
 from dray.cluster.web import WEB_SOCKET
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.utils.atomic_files import write_file
@@ -79,7 +79,7 @@ class WebServerRunner:
         while True:
             self._changed.clear()
             if (config := self._config) != stored:
-                with contextlib.suppress(OSError, DrayError):  # a full disk must not stop it
+                with log_failure(self._log, "dashboard settings not saved", OSError, DrayError):
                     await asyncio.to_thread(self._store, config)
                     stored = config
             if config is None:
@@ -154,7 +154,7 @@ class WebServerRunner:
     def _read_stored(self) -> WebServerConfig | None:
         try:
             return WebServerConfig(**json.loads(self._stored_path.read_bytes()))
-        except (OSError, ValueError, TypeError):
+        except (OSError, ValueError, TypeError):  # a missing or damaged file counts as none
             return None
 
     def _store(self, config: WebServerConfig | None) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import replace
@@ -17,6 +16,7 @@ from dray.clock import Clock
 from dray.cluster.node_messages import BundleArchive
 from dray.cluster.upgrade_rules import BUNDLE_BYTES_MAX
 from dray.cluster.upgrades import UpgradeOrder, UpgradeReport, UpgradeStep
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest
 from dray.images import is_digest
@@ -119,7 +119,7 @@ class NodeUpgrader:
                 self._report = report
                 self._changed.notify()
             if report.is_running:
-                with contextlib.suppress(DrayError):  # the job then goes back
+                with log_failure(self._log, "upgrade heartbeat not written", DrayError):
                     await asyncio.to_thread(self._job.write_heartbeat, is_ready=is_ready())
                 await self._clock.sleep(POLL_INTERVAL_S)
             else:

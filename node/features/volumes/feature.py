@@ -17,6 +17,7 @@ from dray.addresses import HostPort
 from dray.cluster.backup_jobs import BackupJob, RepositoryDirectory, TunnelConnection, TunnelData
 from dray.cluster.replication import ReplicaAction, ReplicaCommand, ReplicaReport, ReplicaSession
 from dray.convert import from_proto
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, PeerMisbehaved
 from dray.machine.disk_space import free_bytes_min
 from dray.names import NodeId
@@ -99,7 +100,7 @@ async def _execute_standing(
 async def _remove_unfinished_copies(node: Node) -> None:
     """Clean up once after a start, as soon as the engine responds."""
     while True:
-        with contextlib.suppress(DrayError):
+        with log_failure(node.log, "unfinished copies not removed", DrayError):
             await node.volume_transfers.remove_unfinished(node.cluster_id)
             node.agent.volumes_changed.notify()
             await asyncio.Event().wait()

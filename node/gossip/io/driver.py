@@ -190,7 +190,7 @@ class GossipIoDriver:
                 self.handle(DatagramReceived(peer, decrypted.plaintext))
         try:
             self._udp_socket.recv(1, socket.MSG_PEEK)
-        except OSError:
+        except OSError:  # no datagram is waiting
             return
         if (lag_s := self._loop.time() - since_s) < BACKLOG_MAX_S:
             self._backlog_since_s = since_s
@@ -203,7 +203,7 @@ class GossipIoDriver:
         A node that responds to every probe too late is suspected, which brings it more probes, so
         it would never catch up. The lag suspends its own verdicts, since responses are lost too.
         """
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # no datagram is waiting
             for _ in range(DISCARDED_DATAGRAMS_MAX):
                 self._udp_socket.recv(1)
         self.handle(LoopLagged(lag_s))
@@ -302,7 +302,7 @@ class GossipIoDriver:
         for _ in range(ACCEPT_BATCH_MAX):
             try:
                 connection, source = self._tcp_listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except (BlockingIOError, ConnectionAbortedError):  # none is waiting any more
                 return
             except OSError:  # out of files or memory; the socket stays readable
                 self._loop.remove_reader(self._tcp_listener)

@@ -57,7 +57,7 @@ def bind_udp(address: GossipAddress, *, is_sealed: bool) -> socket.socket:
             hint="wait for the cluster's key, or use an address of 127.0.0.0/8 or ::1",
         )
     bound = socket.socket(_address_family(address), socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # the default buffer works too
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_BYTES)
     return _bind_or_close(bound, address)
 
@@ -110,7 +110,7 @@ async def read_message(
         if size > STREAM_MESSAGE_BYTES_MAX + ENCRYPTION_OVERHEAD_BYTES:
             return None
         return await _read_exactly(connection, size)
-    except (EOFError, OSError):
+    except (EOFError, OSError):  # the peer has gone
         return None
 
 
@@ -156,7 +156,7 @@ async def send_tcp_request(
 def _is_connected(connecting: socket.socket) -> bool:
     try:
         connecting.getpeername()
-    except OSError:
+    except OSError:  # still connecting, or refused
         return False
     return True
 
@@ -169,11 +169,11 @@ def raise_thread_priority(*, is_alone: bool) -> str:
             other threads of Python that would not help, as it waits for their lock.
     """
     if is_alone:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # not permitted everywhere; it works without
             flags = os.SCHED_RR | os.SCHED_RESET_ON_FORK
             os.sched_setscheduler(0, flags, os.sched_param(1))
             return "real-time"
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # not permitted everywhere; it works without
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), THREAD_NICENESS)
         return f"nice {THREAD_NICENESS}"
     return "usual"
@@ -217,6 +217,7 @@ class EchoSocket:
 
 
 def _open_socket(own_host: str) -> socket.socket | None:
+    # Raw sockets are not permitted everywhere.
     with contextlib.suppress(OSError), contextlib.ExitStack() as cleanup:
         kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK
         raw_socket = cleanup.enter_context(socket.socket(socket.AF_INET, kind, socket.IPPROTO_ICMP))

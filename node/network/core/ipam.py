@@ -266,7 +266,7 @@ def _parse_subnet(subnet: str) -> _IpNetwork:
 
 def normalize_host_ip(host_ip: str) -> str:
     """Return the canonical form of an address; other text is returned as it is."""
-    with contextlib.suppress(ValueError):
+    with contextlib.suppress(ValueError):  # not an address
         return str(ipaddress.ip_address(host_ip))
     return host_ip
 

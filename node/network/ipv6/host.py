@@ -72,7 +72,7 @@ def read_changes(run_dir: Path) -> HostChanges | None:
         fields = json.loads((run_dir / _RECORD_NAME).read_bytes())
         lists = (tuple(fields[name]) for name in ("accept_ra_raised", "uplinks"))
         return HostChanges(fields["range6"], fields["owns_forwarding"], *lists)
-    except (OSError, ValueError, KeyError):
+    except (OSError, ValueError, KeyError):  # a missing or damaged file counts as none
         return None
 
 
@@ -209,7 +209,7 @@ def _run_ip_commands(commands: list[str]) -> None:
 
 
 def _read_setting(interface: str, name: str) -> str:
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # IPv6 is disabled here
         return (_SETTINGS / interface / name).read_text().strip()
     return ""
 

@@ -30,7 +30,7 @@ _SCOPE_DESCRIPTION: Final = "dray proxy for IPv6 clients of published ports"
 
 def has_host_ipv6() -> bool:
     """Return whether any interface of the host has an IPv6 address, if only ::1."""
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # IPv6 is disabled here
         return bool(Path("/proc/net/if_inet6").read_text())
     return False
 
@@ -115,6 +115,7 @@ class PortProxyClient:
 
 def stop_port_proxy(run_dir: Path) -> None:
     """Kill the proxy, if one runs."""
+    # No proxy is running.
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as connection:
         _connect(connection, run_dir / SOCKET_NAME)
         kill_peer(connection)

@@ -148,7 +148,7 @@ class PortProxy:
             self._touch_flow(key).upstream.send(data)
 
     def _forward_reply(self, key: object) -> None:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # UDP may lose a datagram
             flow = self._touch_flow(key)
             data = flow.upstream.recv(_CHUNK_BYTES)
             # Without the interface's index, so that routing chooses the way back.
@@ -195,6 +195,7 @@ def _reset_on_close(sock: socket.socket) -> None:
 
 async def _forward_connection(client: socket.socket, address: str, target: tuple[str, int]) -> None:
     """Copy both directions to their ends. An error resets both, so it is not taken for an end."""
+    # One failed connection must not stop the proxy.
     with contextlib.suppress(OSError), client, socket.socket() as upstream:
         try:
             _bind_source(upstream, address)
@@ -207,7 +208,7 @@ async def _forward_connection(client: socket.socket, address: str, target: tuple
             async with asyncio.TaskGroup() as group:
                 group.create_task(_copy_stream(client, upstream))
                 group.create_task(_copy_stream(upstream, client))
-        except* OSError:
+        except* OSError:  # both ends learn of it by the reset
             _reset_on_close(client)
             _reset_on_close(upstream)
 
@@ -226,6 +227,7 @@ async def _serve(control: socket.socket, path: Path) -> None:
     inode = _read_inode(path)
 
     async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        # The daemon notices the missing response.
         with contextlib.closing(writer), contextlib.suppress(OSError, ValueError):
             request = json.loads(await reader.readline())
             async with lock:

@@ -66,7 +66,7 @@ def interface_index(name: str) -> int | None:
     """Return the kernel's number of an interface; None: it has gone."""
     try:
         return socket.if_nametoindex(name)
-    except OSError:
+    except OSError:  # the interface does not exist
         return None
 
 
@@ -110,7 +110,7 @@ def _enable_hairpin_mode(ports: frozenset[str]) -> frozenset[str]:
                     if index
                     else 0
                 )
-            except OSError:
+            except OSError:  # the remaining ports are not returned as done
                 break
             if not error or error in INTERFACE_GONE_ERRNOS:
                 done.add(port)
@@ -135,6 +135,7 @@ def _encode_hairpin_request(index: int) -> bytes:
 
 def detach_legacy_bpf() -> None:
     """Detach them from the tunnel and the containers' interfaces; most hosts have none."""
+    # Most hosts have nothing to detach.
     with contextlib.suppress(OSError), open_rtnetlink_socket() as netlink_socket:
         for name in (TUNNEL_NAME, *list_bridge_ports()):
             if index := interface_index(name):

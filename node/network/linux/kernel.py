@@ -137,7 +137,7 @@ def _apply_commands(kind: RepairStepKind, commands: list[str], chain: str) -> No
 
 def _read_tunnel_entries() -> tuple[dict[str, str], dict[str, str]]:
     """Return the tunnel's neighbours and its forwarding table; none if it is removed meanwhile."""
-    with contextlib.suppress(CommandFailed):
+    with contextlib.suppress(CommandFailed):  # the tunnel was removed meanwhile
         output = run_tool(
             "ip", "-j", "-4", "neighbour", "show", "nud", "permanent", "dev", TUNNEL_NAME
         )
@@ -149,7 +149,7 @@ def _read_tunnel_entries() -> tuple[dict[str, str], dict[str, str]]:
 
 def _read_sysctls(names: Iterable[str]) -> Iterable[tuple[str, str]]:
     for name in names:
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # this kernel lacks the setting
             yield name, _sysctl_path(name).read_text().strip()
 
 
@@ -173,7 +173,7 @@ def _read_raw_prerouting_rules() -> tuple[str, ...] | None:
     """Return iptables' rules for arriving packets; None: the kernel has no table `raw`."""
     try:
         output = run_tool(*IPTABLES_COMMAND, "-t", "raw", "-S", "PREROUTING")
-    except CommandFailed:
+    except CommandFailed:  # the table does not exist
         return None
     return parse_iptables_rules(output).get("PREROUTING", ())
 
@@ -186,7 +186,7 @@ def read_docker_nft_chains() -> dict[str, str]:
     """
     try:
         output = run_tool("nft", "-s", "-t", "list", "table", "ip", DOCKER_NFT_TABLE)
-    except CommandFailed:
+    except CommandFailed:  # the table does not exist
         return {}
     return parse_nft_chains(output, f"ip {DOCKER_NFT_TABLE}")
 

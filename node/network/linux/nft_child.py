@@ -47,7 +47,7 @@ def load_library(name: str) -> ctypes.CDLL:
     """Return the library with the signatures of its functions; without it the process ends."""
     try:
         library = ctypes.CDLL(name)
-    except OSError:
+    except OSError:  # the parent reads the exit code
         sys.exit(EXIT_LIBRARY_MISSING)
     context, text = ctypes.c_void_p, ctypes.c_char_p
     for function, result, arguments in (

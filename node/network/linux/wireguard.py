@@ -106,7 +106,7 @@ def _read_interface(link: Link) -> WireGuardInterface | None:
 def _read_rp_filter(name: str) -> str:
     try:
         return Path("/proc/sys/net/ipv4/conf", name, "rp_filter").read_text().strip()
-    except OSError:
+    except OSError:  # the interface does not exist
         return ""
 
 
@@ -187,7 +187,7 @@ def list_guard_table(*, with_probes: bool = False) -> str:
     tables = [("ip", GUARD_TABLE_NAME), *[("inet", PROBE_TABLE_NAME)] * with_probes]
     try:  # one command each, since nft 1.0.6 loads only one table for a whole command line
         return "".join(run_tool("nft", "-s", "-t", "list", "table", *table) for table in tables)
-    except CommandFailed:
+    except CommandFailed:  # the table does not exist
         return ""
 
 

@@ -59,7 +59,7 @@ class DockerAttachment:
     async def resize(self, columns: int, rows: int) -> None:
         """Set the size of the terminal; no error if the container has exited."""
         size = {"h": str(rows), "w": str(columns)}
-        with contextlib.suppress(EngineApiError, Unavailable):
+        with contextlib.suppress(EngineApiError, Unavailable):  # the container has exited
             await self._client.call("POST", f"{self._path}/resize", query=size)
 
     async def send_signal(self, signal: str) -> None:

@@ -120,7 +120,7 @@ class EventHub:
                 listener.close(error)
 
     async def _read_with_reconnect(self, stream: EngineStream) -> None:
-        with contextlib.suppress(*STREAM_LOST_ERRORS):
+        with contextlib.suppress(*STREAM_LOST_ERRORS):  # reconnects below
             await self._read_events(stream)
         delay_s = RECONNECT_BACKOFF.first_s
         while True:
@@ -129,7 +129,7 @@ class EventHub:
                     delay_s = RECONNECT_BACKOFF.first_s
                     self._dispatch(RECONNECTED_EVENT)
                     await self._read_events(stream)
-            except STREAM_LOST_ERRORS:
+            except STREAM_LOST_ERRORS:  # reconnects below
                 pass
             await self._sleep(delay_s)
             delay_s = RECONNECT_BACKOFF.step_after_s(delay_s)

@@ -193,7 +193,7 @@ class EngineStream:
 
     def write_eof(self) -> None:
         """Close the connection's input direction."""
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # the peer has already closed the connection
             if not self._writer.is_closing():
                 self._writer.write_eof()
 
@@ -256,7 +256,7 @@ class EngineSocket:
         finally:
             self._open_writers.discard(writer)
             writer.transport.abort()
-            with contextlib.suppress(OSError):
+            with contextlib.suppress(OSError):  # the peer has already closed the connection
                 await writer.wait_closed()
 
     def abort_all(self) -> None:

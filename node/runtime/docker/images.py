@@ -103,7 +103,7 @@ async def remove_if_unnamed(client: EngineClient, image_id: str) -> None:
     """Remove an image unless it has a name, which shows that it was there before."""
     image = await find_image(client, image_id)
     if image is not None and not image.get("RepoTags") and not image.get("RepoDigests"):
-        with contextlib.suppress(EngineApiError):
+        with contextlib.suppress(EngineApiError):  # a container uses it, or it is gone
             await client.call("DELETE", f"/images/{quote_path_segment(image_id)}")
 
 
@@ -151,7 +151,7 @@ async def load_image(
     loaded_id = await _find_image_id(client, reference)
     if failure := next((line for line in names if line.startswith(_UNPACK_ERROR_PREFIX)), ""):
         if loaded_id != before:  # with its name, the next upload would be skipped
-            with contextlib.suppress(EngineApiError):
+            with contextlib.suppress(EngineApiError):  # the failed load is the error to report
                 await client.call("DELETE", f"/images/{quote_path_segment(reference)}")
         raise InvalidRequest(f"image {reference}: {to_single_line(failure)}")
     if is_meant(reference, image_id, loaded_id):
@@ -189,7 +189,7 @@ async def read_load_result(stream: EngineStream) -> tuple[str, frozenset[str]]:
     while line := await stream.read_line():
         try:
             message = json.loads(line)
-        except ValueError:
+        except ValueError:  # only JSON lines carry a result
             continue
         if isinstance(message, dict):
             problem = extract_stream_error(message) or problem
@@ -249,7 +249,7 @@ class LayerIndex:
 
     async def _inspect(self, reference: str) -> EngineJson:
         """Return an image's description; nothing if it is missing or damaged."""
-        with contextlib.suppress(EngineApiError):
+        with contextlib.suppress(EngineApiError):  # a damaged image counts as missing
             path = f"/images/{quote_path_segment(reference)}/json"
             image: EngineJson = await self._client.call("GET", path, blames_request=True)
             return image

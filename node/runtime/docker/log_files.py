@@ -66,6 +66,7 @@ def read_records(path: str, since_unix_ns: int, tail: int | None) -> Iterator[li
 
 
 def _read_last_unix_ns(path: str) -> int:
+    # The file is rotated away, or not readable from here.
     with contextlib.suppress(OSError), open(path, "rb") as file:
         file.seek(max(0, file.seek(0, os.SEEK_END) - BLOCK_BYTES))
         for line in reversed(file.read(BLOCK_BYTES).rsplit(b"\n", 2)[:-1]):
@@ -76,6 +77,7 @@ def _read_last_unix_ns(path: str) -> int:
 
 def _read_blocks(path: str, since_unix_ns: int, tail: int | None) -> Iterator[bytes]:
     """Yield blocks of whole lines; an empty one stands for the compressed files."""
+    # The file is rotated away, or not readable from here.
     with contextlib.suppress(OSError), contextlib.ExitStack() as stack:
         files = _open_files(path, stack)
         sizes = [os.fstat(file.fileno()).st_size for file in files]
@@ -141,6 +143,7 @@ def _seek_first_record(
 def _parse_record(line: bytes, *, follows_damage: bool = False) -> LogRecord | None:
     """Return the record that a line ends with; the engine appends directly after the damage."""
     for start in (0, max(0, line.rfind(_RECORD_START))):
+        # The caller marks the damage.
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError, RecursionError):
             fields = json.loads(line[start:].decode(errors="replace"))
             if (unix_ns := parse_rfc3339_ns(fields["time"])) is not None:

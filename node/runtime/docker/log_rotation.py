@@ -67,7 +67,7 @@ class LogDefaults:
             "HostConfig": {"NetworkMode": "none"},
         }
         query = {"platform": image.platform} if image.platform else None
-        with contextlib.suppress(EngineApiError):
+        with contextlib.suppress(EngineApiError):  # creating the task's container reports it
             created = await self._client.call(
                 "POST", "/containers/create", query=query, body=body, blames_request=True
             )
@@ -75,6 +75,7 @@ class LogDefaults:
             try:
                 config = (await self._client.call("GET", f"{path}/json"))["HostConfig"]["LogConfig"]
             finally:
+                # It never ran, and must not fail the task.
                 with contextlib.suppress(EngineApiError):
                     await self._client.call("DELETE", path, query={"v": "1"})
             return Logging(config["Type"], string_map(config.get("Config") or {}))

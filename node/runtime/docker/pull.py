@@ -84,7 +84,7 @@ async def resolve_image(
             if stream.status >= 400:
                 return classify_pull_error(stream.status, await stream.read_error_message())
             body = await stream.read_exactly(_DESCRIPTOR_BYTES_MAX)
-    except (DeadlineExceeded, TimeoutError):
+    except (DeadlineExceeded, TimeoutError):  # the result says so
         text = f"the registry sent nothing for {RESOLVE_TIMEOUT_S:g} s"
         return Refused(RefusalKind.REGISTRY_UNREACHABLE, text, retryable=True)
     try:

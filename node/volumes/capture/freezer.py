@@ -151,7 +151,7 @@ async def start_freezer(record: str, timeout_s: float) -> AsyncIterator[Freezer]
             process = await start_process(
                 candidate, stdin=PIPE, stdout=PIPE, start_new_session=True
             )
-        except OSError:
+        except OSError:  # try the next command
             continue
         try:
             if await _wait_until_ready(process):

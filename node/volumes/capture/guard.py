@@ -62,7 +62,7 @@ class _Freezer:
         try:
             with open(f"{self._cgroup}/{name}", encoding="ascii") as file:
                 return file.read()
-        except OSError:
+        except OSError:  # the container has exited
             return ""
 
 

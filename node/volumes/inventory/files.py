@@ -128,6 +128,7 @@ class PathReader:
 
         def run() -> None:
             result = None
+            # None tells the caller that it is unreadable.
             with contextlib.suppress(OSError, ValueError):
                 result = function(path)
             with contextlib.suppress(RuntimeError):  # the loop has closed

@@ -108,7 +108,7 @@ def is_btrfs(directory: Path) -> bool:
     """Return whether a directory exists and is on btrfs."""
     try:
         _ioctl(directory, _FS_INFO, bytes(1024))
-    except OSError:
+    except OSError:  # other file systems refuse this ioctl
         return False
     return True
 
@@ -132,7 +132,7 @@ def measure_space(directory: Path) -> tuple[int, int]:
 def measure_chunks(directory: Path) -> int:
     """Return the bytes of the device that are set aside for data or metadata; 0: unknown."""
     counters = _find_counters(directory)
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # 0 means unknown
         kinds = ("data", "metadata", "system")
         return sum(int((counters / kind / "disk_total").read_text()) for kind in kinds)
     return 0

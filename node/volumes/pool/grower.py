@@ -81,7 +81,7 @@ def main(file: Path, mount_point: Path, size_bytes_max: int | None) -> None:
     lock = os.open(_get_lock_path(file), os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)
     daemonize()
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # not permitted everywhere; it works without
         os.setpriority(os.PRIO_PROCESS, 0, _NICENESS)
     while os.fstat(lock).st_nlink and os.path.ismount(mount_point):
         interval_s = POLL_INTERVAL_MAX_S

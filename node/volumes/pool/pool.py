@@ -20,6 +20,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, ResourceExhausted
 from dray.node.volumes.pool import btrfs, grower, image
@@ -245,7 +246,7 @@ class Pool:
             if path not in self._staging_in_use:
                 try:
                     await call(_remove_staging, path)
-                except DrayError:
+                except DrayError:  # the next sweep retries
                     self._has_leftovers = True
 
     def _mount(self) -> bool:
@@ -260,7 +261,7 @@ class Pool:
             image.mount(self._image, self.root)
             with contextlib.suppress(OSError):  # a backup's own clean-up may run before the mount
                 (self.root / "scratch").rename(self.root / "staging" / secrets.token_hex(8))
-        with contextlib.suppress(OSError):  # finishes a growth that a crash has interrupted
+        with log_failure(self.log, "interrupted pool growth not finished", OSError):
             image.expand(self._image, self.root)
         self._make_directories()
         return True

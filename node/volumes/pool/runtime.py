@@ -44,7 +44,7 @@ class PoolRuntime(DockerRuntime):
     async def list_unreadable(self, volumes: Iterable[Volume]) -> frozenset[str]:
         """Return the pooled volumes among these without their directory; a slow pool has none."""
         if labelled := [volume for volume in volumes if LABEL_POOL in dict(volume.labels)]:
-            with contextlib.suppress(TimeoutError, DrayError, OSError):
+            with contextlib.suppress(TimeoutError, DrayError, OSError):  # unknown is not unreadable
                 async with asyncio.timeout(READABILITY_TIMEOUT_S):
                     await self.pool.has_tried_opening.wait()
                     names = [v.name for v in labelled if self._engine_volumes.is_pooled(v)]
@@ -96,7 +96,7 @@ class PoolRuntime(DockerRuntime):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(SIZES_TIMEOUT_S):
                 for name in sizes:
-                    with contextlib.suppress(DrayError):
+                    with contextlib.suppress(DrayError):  # its size is then unknown
                         directory = self.pool.get_data_directory(name)
                         sizes[name] = await measure_directory(str(directory))
         volumes = tuple(

@@ -31,7 +31,7 @@ async def read_log_tails(
 
     async def read(problem: Problem, node_id: NodeId, query: LogQuery) -> None:
         lines = tails[problem] = deque[bytes](maxlen=LOG_LINES)
-        with contextlib.suppress(DrayError, TimeoutError):
+        with contextlib.suppress(DrayError, TimeoutError):  # the log tail is optional
             async with (
                 asyncio.timeout(TIMEOUT_S),
                 relays.open(node_id, OpenRelay(logs=query)) as relay,

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Final
 
 from dray.clock import sleep_in_step
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.scheduler.application.feature import Application, Feature
 from dray.scheduler.features.alerts.core.tracking import ProblemTracker, RelapseWatch
@@ -81,7 +81,7 @@ class ProblemLoop:
             while True:
                 await sleep_in_step(clock, pause_s)
                 began_s = clock.monotonic_s()
-                with contextlib.suppress(DrayError):  # the mirror resyncs
+                with log_failure(self._environment.log, "alerts not evaluated", DrayError):
                     await self._states.update_index()
                     await self._poll(self._states.current(), group)
                 busy_s = min(clock.monotonic_s() - began_s, POLL_INTERVAL_S)
@@ -110,7 +110,7 @@ class ProblemLoop:
         if (log := self.log) == self._stored:
             return
         txn = Txn((self._fence,), (Put(PROBLEMS_KEY, encode(log)),))
-        with contextlib.suppress(DrayError, TimeoutError):
+        with log_failure(self._environment.log, "problems not stored", DrayError, TimeoutError):
             async with asyncio.timeout(STORE_TIMEOUT_S):
                 if isinstance(await self._environment.store.commit(txn), Committed):
                     self._stored = log
@@ -120,6 +120,6 @@ class ProblemLoop:
         environment = self._environment
         while True:
             await sleep_in_step(environment.clock, ETCD_POLL_INTERVAL_S)
-            with contextlib.suppress(DrayError):
+            with log_failure(environment.log, "etcd health not checked", DrayError):
                 status, is_own = await environment.store_status(), environment.has_managed_etcd
                 self._etcd = etcd_statuses(status, self._states.current(), "", "", is_own=is_own)

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 from dataclasses import replace
 from typing import Final
 
 from dray.clock import sleep_in_step
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.model import NO_KEY, EncryptionPhase, EventKind, EventLevel, NetworkEncryption
 from dray.scheduler.commands.event_commit import commit_with_events
@@ -34,7 +34,7 @@ async def run_encryption_changes(
     clock, step, since_s = environment.clock, 0, 0.0
     while True:
         await sleep_in_step(clock, POLL_INTERVAL_S)
-        with contextlib.suppress(DrayError):  # etcd is unavailable
+        with log_failure(environment.log, "encryption state not checked", DrayError):
             snapshot = environment.mirror.snapshot
             if (state := snapshot.cluster.encryption) is None:
                 continue

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import Final, TypeVar
 
 from dray.clock import sleep_in_step
 from dray.cluster.node_messages import OpenRelay
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.images import IMAGES_PER_QUERY_MAX, registry_of, repository_of
 from dray.model import NodeCondition
@@ -77,7 +77,9 @@ class ImageCleanup:
     async def _visit(self, node_id: NodeId, goal_bytes: float) -> None:
         """Remove the oldest images up to a size. Shared layers free less: the next poll goes on."""
         removed_bytes = 0
-        with contextlib.suppress(DrayError, TimeoutError):
+        with log_failure(
+            self._environment.log, "image clean-up failed", DrayError, TimeoutError, node_id=node_id
+        ):
             async with self._slots, asyncio.timeout(NODE_TIMEOUT_S):
                 parts = await self._ask(node_id, OpenRelay(storage=StorageQuery()), StorageAnswer)
                 images = [image for part in parts for image in part.images]

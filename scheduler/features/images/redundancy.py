@@ -76,6 +76,7 @@ class ImageRedundancy:
         for node_id in ready:
             if not (due := [name for name in due if len(self._holders[name]) < COPIES_MIN]):
                 return
+            # A silent node counts as lacking them.
             with contextlib.suppress(DrayError, TimeoutError):
                 await self._find_images(node_id, due)
         for name in due:

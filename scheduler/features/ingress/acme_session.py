@@ -171,6 +171,7 @@ class AcmeSession:
         status = response.status_code
         retry_after_s = parse_retry_after_s(response.headers, self.clock.unix_s())
         text, problem_type = f"it responded with HTTP {status}", ""
+        # Without a problem document, the status is reported.
         with contextlib.suppress(*_ACME_ERRORS):
             problem = messages.Error.from_json(response.json())
             if problem.typ != "about:blank":

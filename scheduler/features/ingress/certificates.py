@@ -7,7 +7,6 @@ that record with its reason, and retried on the schedule of `state/core/ingress/
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from dray.access.authority import CertificateAuthority, private_key_to_pem
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.certificates import is_acme_issuer
 from dray.cluster.ingress import EAB_SECRET, PROXY, acme_of
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.model import ContentKind, ContentRef
@@ -122,7 +122,7 @@ class CertificateLoop:
             group.create_task(self._renewal_info.run(), name="certificate renewal info")
             group.create_task(self._review_periodically(), name="certificate review")
             while True:
-                with contextlib.suppress(DrayError):  # the mirror is resyncing
+                with log_failure(self._deps.log, "certificate renewals not scheduled", DrayError):
                     snapshot = self._deps.mirror.snapshot
                     for request in self._due_certificates(snapshot):
                         self._in_progress[request.host] = request
@@ -268,7 +268,7 @@ class CertificateLoop:
         deps = self._deps
         try:
             while True:
-                with contextlib.suppress(DrayError):  # the store or the mirror is unavailable
+                with log_failure(deps.log, "certificates not reviewed", DrayError):
                     snapshot, now_unix_s = deps.mirror.snapshot, deps.clock.unix_s()
                     deps.publish_statuses(certificate_statuses(snapshot, now_unix_s))
                     required = required_certificates(snapshot)

@@ -55,6 +55,7 @@ async def find_unready_proxies(addresses: Sequence[str], host: str, thumbprint: 
 
 async def _fetch_challenge_response(address: str, host: str) -> bytes:
     """Return the body of a proxy's response; empty on error or timeout."""
+    # The caller treats it as a wrong response.
     with contextlib.suppress(OSError, TimeoutError, HttpError):
         async with asyncio.timeout(_PROBE_TIMEOUT_S), connect((address, HTTP_PORT)) as transport:
             path = f"{CHALLENGE_PATH}{_PROBE_CHALLENGE_NAME}"

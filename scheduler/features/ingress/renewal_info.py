@@ -6,13 +6,13 @@ schedule of `state/core/ingress/renewal.py` applies.
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final
 
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.ingress import Acme
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError
 from dray.scheduler.features.ingress.core.errors import CaError
@@ -62,7 +62,7 @@ class RenewalInfoPoller:
     async def run(self) -> None:
         """Poll until cancelled."""
         while True:
-            with contextlib.suppress(DrayError):  # the store or the mirror is unavailable
+            with log_failure(self._log, "renewal information not polled", DrayError):
                 await self._poll_due_certificates()
             await sleep_in_step(self._clock, SCAN_INTERVAL_S)
 

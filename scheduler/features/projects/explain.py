@@ -114,7 +114,7 @@ class ExplainHandler(Handlers):
                 async for message in relay.output():
                     if isinstance(message, LogLines):
                         lines += [line for line in message.lines if line.task_id == task.task_id]
-        except (DrayError, TimeoutError):
+        except (DrayError, TimeoutError):  # the log tail is optional
             return tuple(lines[-lines_max:])
         return tuple(lines[-lines_max:])
 

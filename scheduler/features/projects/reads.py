@@ -185,7 +185,7 @@ class ProjectReadHandlers(Handlers):
             return None
         lookup = ImageLookup(task.image, task.observed.image_digest, with_config=True)
         request = OpenRelay(inspect_images=ImageQuery((lookup,)))
-        with contextlib.suppress(DrayError, TimeoutError):
+        with contextlib.suppress(DrayError, TimeoutError):  # the task is returned without it
             async with (
                 asyncio.timeout(_IMAGE_CONFIG_TIMEOUT_S),
                 self._environment.relays.open(task.node_id, request) as relay,

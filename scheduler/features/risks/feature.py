@@ -127,7 +127,7 @@ class RiskHandlers(Handlers):
                     domains = {name: nodes for name, nodes in domains.items() if nodes <= used}
                 base = await self._survey(context, lambda p: p == project, domains, is_preview=True)
                 risks = await self._run(predict_risks(base))
-        except (TimeoutError, DrayError):
+        except (TimeoutError, DrayError):  # the result says so
             return [
                 f"its risks are unknown; after deploying, run `dray cluster risks -p {project}`"
             ]

@@ -105,7 +105,7 @@ class _ImageSurvey:
     async def _ask_nodes(self, queue: Iterator[NodeId]) -> None:
         for node_id in queue:
             names = list(self._open)
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # the node stays unknown
                 for start in range(0, len(names), IMAGES_PER_QUERY_MAX):
                     await self._ask_node(node_id, names[start : start + IMAGES_PER_QUERY_MAX])
                 self._unknown.remove(node_id)

@@ -142,7 +142,7 @@ class SyncHandlers(Handlers):
         queue = f"sync {sync.project}" if is_admin(user) else _format_caller(sync)
         load = partial(self._deployer.load, bundle, queue, partial(self._authorize, sync))
         for _ in range(_LOAD_RETRIES_MAX):
-            with contextlib.suppress(Unavailable):
+            with contextlib.suppress(Unavailable):  # the last attempt raises it
                 return await load()
             await self.environment.clock.sleep(_LOAD_RETRY_INTERVAL_S)
         return await load()

@@ -88,7 +88,7 @@ class WebhookServer:
     async def _respond(self, request: Request) -> Response:
         try:
             return Response(await self._handle_request(request))
-        except DrayError:
+        except DrayError:  # the sender sees the status, and polling catches up
             return Response(HTTPStatus.SERVICE_UNAVAILABLE)
 
     async def _handle_request(self, request: Request) -> HTTPStatus:

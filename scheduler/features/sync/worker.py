@@ -195,7 +195,7 @@ class SyncWorker:
             await asyncio.wait({future})
         except asyncio.CancelledError:
             cancelled.set()
-            with contextlib.suppress(DrayError, TimeoutError):
+            with contextlib.suppress(DrayError, TimeoutError):  # the cancellation is raised instead
                 await asyncio.wait_for(future, _STOP_TIMEOUT_S)
             raise
         return future.result()

@@ -13,6 +13,7 @@ from dray.addresses import parse_host_port
 from dray.api.v1 import cluster_pb2, types_pb2
 from dray.cluster.upgrade_rules import PROBLEM_CHARS_MAX
 from dray.convert import from_proto, to_proto
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError, FailedPrecondition, NotFound, NotLeader
 from dray.model import StoreRevision
 from dray.scheduler.access.core.permissions import Right, Rule
@@ -73,7 +74,7 @@ class UpgradeService(Handlers):
         due_s = 0.0
         while True:
             seen = environment.mirror.revision
-            with contextlib.suppress(DrayError):  # the mirror is resyncing
+            with log_failure(environment.log, "bundles not synchronized", DrayError):
                 snapshot = environment.mirror.snapshot
                 wanted = {bundle.sha256: bundle for bundle in _list_bundles(snapshot)}
                 if wanted.keys() != before or environment.clock.monotonic_s() >= due_s:
@@ -92,7 +93,7 @@ class UpgradeService(Handlers):
         request = cluster_pb2.DownloadBundleRequest(sha256=bundle.sha256)
         for key, scheduler in snapshot.schedulers.items():
             if key != self._environment.scheduler_id:
-                with contextlib.suppress(DrayError):  # nodes ask all schedulers, and report errors
+                with log_failure(self._environment.log, "bundle not copied", DrayError):
                     address = parse_host_port(scheduler.address)
                     call = self._app.peers.stream(
                         address, "DownloadBundle", request, COPY_TIMEOUT_S

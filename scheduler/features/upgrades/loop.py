@@ -11,6 +11,7 @@ from typing import Final
 from dray.addresses import parse_service_url
 from dray.clock import sleep_in_step
 from dray.cluster.upgrade_rules import UPGRADE_WIRE_MINOR
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.model import EventKind, EventLevel, NodeRecord
 from dray.scheduler.commands.event_commit import commit_with_events
@@ -73,7 +74,7 @@ class UpgradeLoop:
         idle_at: object = None
         while True:
             await sleep_in_step(clock, POLL_INTERVAL_S)
-            with contextlib.suppress(DrayError):  # etcd is unavailable
+            with log_failure(self._environment.log, "upgrade state not checked", DrayError):
                 snapshot = mirror.snapshot
                 if (upgrade := snapshot.upgrade) is None:
                     continue
@@ -149,7 +150,7 @@ class UpgradeLoop:
             async with asyncio.timeout(ETCD_TIMEOUT_S):
                 status = await self._environment.store_status()
                 members = await self._list_members() if self._environment.has_managed_etcd else None
-        except (DrayError, TimeoutError):
+        except (DrayError, TimeoutError):  # their state is unknown until the next poll
             return ()
         servers = {
             server.address: EtcdFacts(

@@ -18,6 +18,7 @@ from dray.cluster.replication import (
     ReplicaCommand,
     StandingGrant,
 )
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.grants import build_standing_grants
@@ -97,7 +98,7 @@ class LeaseSync:
         term = self._term
         for group in self._list_outdated(term.view()):
             if node_id in _list_nodes(group):
-                with contextlib.suppress(DrayError):  # it stays due
+                with log_failure(term.environment.log, "lease state not stored", DrayError):
                     await term.commit(group, _record_remains)
         states = await self._assign(node_id, ())
         view = term.view()
@@ -121,7 +122,7 @@ class LeaseSync:
         reports: dict[NodeId, dict[str, LeaseState]] = {}
 
         async def ask(node_id: NodeId) -> None:
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # a node without a report confirms nothing
                 reports[node_id] = await self._assign(node_id, to_revoke)
 
         await asyncio.gather(*map(ask, filter(self._term.view().is_connected, witnesses)))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import replace
@@ -11,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from dray.clock import sleep_in_step
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import leases, promotion
@@ -88,7 +88,9 @@ class ReplicationLoop:
         try:
             while True:
                 interval_s = POLL_INTERVAL_S if self._has_seen_groups else IDLE_POLL_INTERVAL_S
-                with contextlib.suppress(DrayError):  # the mirror resyncs, or the term ends
+                with log_failure(
+                    self._term.environment.log, "replication not scheduled", DrayError
+                ):
                     self._poll(self._term.view())
                 await sleep_in_step(self._clock, interval_s)
         finally:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, assert_never
 
+from dray.daemon.failures import log_failure
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, InternalError
 from dray.scheduler.features.volumes.attempt import Attempt, Report, StepFunction, list_running_pins
 from dray.scheduler.features.volumes.core import operations
@@ -142,7 +142,7 @@ class Runner:
         try:
             while True:
                 revision = mirror.revision
-                with contextlib.suppress(DrayError):  # the mirror resyncs, or the term ends
+                with log_failure(term.environment.log, "volume operations not resumed", DrayError):
                     snapshot = term.view().snapshot
                     if snapshot.volume_pins is not seen_pins:
                         running = _list_running(snapshot)

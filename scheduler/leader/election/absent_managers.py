@@ -153,7 +153,7 @@ class GenerationChecker:
 
     async def _forget_removed_managers(self, known: dict[HostPort, int], generation: int) -> None:
         """Forget managers that were removed from this etcd; they cannot form a quorum again."""
-        with contextlib.suppress(DrayError, TimeoutError):
+        with contextlib.suppress(DrayError, TimeoutError):  # in doubt, they are remembered
             async with asyncio.timeout(COMPARE_TIMEOUT_S):
                 hosts = await self._dependencies.list_member_hosts()
             for peer, seen_in in tuple(known.items()):
@@ -201,6 +201,7 @@ def _read_known_managers(path: Path) -> dict[HostPort, int]:
         stored = json.loads(path.read_bytes())
         return {parse_host_port(text): int(generation) for text, generation in stored.items()}
     except (OSError, ValueError, TypeError, AttributeError, InvalidRequest):
+        # A missing or damaged file counts as none.
         return {}
 
 

@@ -100,7 +100,7 @@ async def _is_refusing_connections(address: str, clock: Clock) -> bool:
             await _connect_until_closed(endpoint)
         except ConnectionRefusedError:
             refusals += 1
-        except (OSError, TimeoutError):
+        except (OSError, TimeoutError):  # only a refusal proves that it has exited
             await clock.sleep(INCONCLUSIVE_PROBE_DELAY_S)
             return False
         else:
@@ -116,12 +116,12 @@ async def _connect_until_closed(endpoint: HostPort) -> None:
     async with asyncio.timeout(CONNECT_TIMEOUT_S):
         reader, writer = await asyncio.open_connection(endpoint.host, endpoint.port)
     try:
-        with contextlib.suppress(ConnectionError):
+        with contextlib.suppress(ConnectionError):  # a reset ends the connection like EOF
             while await reader.read(_READ_CHUNK_BYTES):
                 pass
     finally:
         writer.close()
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # the peer has already closed the connection
             await writer.wait_closed()
 
 

@@ -75,7 +75,7 @@ async def _shrink_database(
 ) -> None:
     # A physical compaction waits for the server that it is sent to, even if it is a repeated one.
     compaction = pb.CompactionRequest(revision=revision, physical=True)
-    with contextlib.suppress(Compacted):
+    with contextlib.suppress(Compacted):  # already compacted that far
         await endpoints.call_one_server(endpoint, COMPACT_METHOD, compaction, STEP_TIMEOUT_S)
     await endpoints.call_one_server(
         endpoint, _DEFRAGMENT_METHOD, pb.DefragmentRequest(), STEP_TIMEOUT_S

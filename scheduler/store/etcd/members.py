@@ -272,7 +272,7 @@ class EtcdMembershipClient:
         client = EtcdMembershipClient([address], self._tls, limits=_PROBE_TIMEOUTS)
         try:
             await client.list()
-        except DrayError:
+        except DrayError:  # any failure counts as no response
             return False
         finally:
             await client.close()

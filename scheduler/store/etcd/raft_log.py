@@ -73,7 +73,7 @@ def _find_snapshot(directory: Path, index: int) -> pb.RaftSnapshot | None:
         if _index_in_name(path) <= index:
             try:
                 file = pb.SnapshotFile.FromString(path.read_bytes())
-            except DecodeError:
+            except DecodeError:  # try an older one
                 continue
             if file.data and file.crc == _compute_crc32c(file.data):
                 return pb.RaftSnapshot.FromString(file.data)
@@ -130,7 +130,7 @@ def _read_entries(path: Path) -> Iterator[pb.LogEntry]:
                 record = pb.LogRecord.FromString(file.read(size + padding)[:size])
                 if record.type == _ENTRY_RECORD:
                     yield pb.LogEntry.FromString(record.data)
-            except DecodeError:
+            except DecodeError:  # torn by a crash
                 return
 
 

@@ -221,7 +221,7 @@ class EtcdStore:
             await self._endpoints.call_unary(
                 _LEASE_REVOKE_METHOD, pb.LeaseRevokeRequest(id=lease), CallEffect.IDEMPOTENT_WRITE
             )
-        except LeaseLost:
+        except LeaseLost:  # it has already expired
             return
 
     async def compact(self, revision: StoreRevision) -> None:

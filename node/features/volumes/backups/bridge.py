@@ -17,6 +17,7 @@ _CHUNK_BYTES: Final = 65_536
 
 def main(name: str) -> None:
     """Copy bytes in both directions until the socket closes."""
+    # restic reports the broken connection.
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as connection:
         connection.connect(f"\0{name}")
         threading.Thread(target=_send_input, args=(connection,), daemon=True).start()
@@ -26,7 +27,7 @@ def main(name: str) -> None:
 
 
 def _send_input(connection: socket.socket) -> None:
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # restic reports the broken connection
         while data := os.read(sys.stdin.fileno(), _CHUNK_BYTES):
             connection.sendall(data)
         connection.shutdown(socket.SHUT_RDWR)

@@ -93,7 +93,7 @@ class TunnelEntrance:
             writer.close()
 
     async def _forward(self, connection: int, reader: asyncio.StreamReader) -> None:
-        with contextlib.suppress(ConnectionError):
+        with contextlib.suppress(ConnectionError):  # a reset ends the connection like EOF
             while data := await reader.read(CHUNK_BYTES_MAX):
                 await self._send(TunnelData(connection, data))
         self._writers.pop(connection).close()

@@ -98,7 +98,7 @@ class MovedMembers:
 
     def load(self, data: bytes) -> None:
         """Add what an earlier daemon knew; damaged data is ignored."""
-        with contextlib.suppress(ValueError, TypeError):
+        with contextlib.suppress(ValueError, TypeError):  # only a cache of what gossip brings
             for text, project, service, target in json.loads(data):
                 address = str(ipaddress.IPv4Address(text))
                 self._remember(address, ServiceKey(str(project), str(service)))

@@ -41,7 +41,7 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # a dump would hold secrets
     resource.setrlimit(resource.RLIMIT_DATA, (MEMORY_BYTES_MAX,) * 2)
     resource.setrlimit(resource.RLIMIT_CPU, (int(LOAD_TIMEOUT_S),) * 2)  # if the scheduler dies
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # without /proc, it inherits the daemon's score
         Path("/proc/self/oom_score_adj").write_text("1000", "ascii")
     try:
         _serve(_read_message())
@@ -51,7 +51,7 @@ def main() -> None:
 
 def _serve(bundle: ComposeBundle) -> None:
     resolver = SecretSources.for_age_key(bundle.age_key) if bundle.age_key else None
-    with contextlib.suppress(MemoryError):
+    with contextlib.suppress(MemoryError):  # reported below
         loaded = convert_bundle(bundle, _fetch_deployed, resolver)
         if to_proto(loaded.project, spec_pb2.ProjectSpec).ByteSize() > PROJECT_BYTES_MAX:
             raise build_limit_error(f"{PROJECT_BYTES_MAX // 1_000_000} MB as a project")
