@@ -185,7 +185,7 @@ def test_programs_are_imported_by_one_name() -> None:
     found = [
         tree.shown(path, node.lineno, ast.unparse(node))
         for path in tree.modules()
-        for node in ast.walk(tree.parsed(path))
+        for node in tree.nodes(path)
         if isinstance(node, ast.Import | ast.ImportFrom)
         for name in (
             [node.module] if isinstance(node, ast.ImportFrom) else [a.name for a in node.names]
@@ -210,3 +210,18 @@ def test_a_wheel_makes_the_same_bundle_as_its_checkout(wheel, tmp_path):
     printed = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, text=True)
     assert printed.startswith(str(tmp_path))
     assert printed.split()[-1] == derive_source_version()
+
+
+@pytest.mark.parametrize("target", ["wheel", "wheel:editable", "sdist"])
+def test_build_without_symbolic_links_fails_with_a_hint(tmp_path, target):
+    """With core.symlinks=false, git writes a link as a file that contains its target."""
+    for name in ("pyproject.toml", "README.md", "LICENSE", "packaging/build_hook.py"):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_bytes((tree.TOP / name).read_bytes())
+    (tmp_path / "dray").mkdir()
+    for link in tree.links():
+        (tmp_path / "dray" / link.name).write_text(str(link.readlink()))
+    command = [sys.executable, "-P", "-m", "hatchling", "build", "--target", target]
+    result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert result.returncode == 1
+    assert "git clone -c core.symlinks=true" in result.stderr

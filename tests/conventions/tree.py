@@ -46,6 +46,12 @@ def parsed(path: Path) -> ast.Module:
     return ast.parse(path.read_text(), filename=str(path))
 
 
+@cache
+def nodes(path: Path) -> tuple[ast.AST, ...]:
+    """Return all nodes of a Python file's syntax tree, outer ones first."""
+    return tuple(ast.walk(parsed(path)))
+
+
 def shown(path: Path, line: int, text: str) -> str:
     """Return a finding in the form that editors and terminals make clickable."""
     return f"{path.relative_to(TOP)}:{line}: {text}"
