@@ -34,6 +34,7 @@ usage: ./dev.sh VERB [ARGUMENTS]
   help      this text
 
 Each installs what it needs: Debian packages (as root or with sudo) and a virtual environment.
+`test --fast` needs only Python with its venv module, and no root.
 TEXT
 }
 
@@ -270,6 +271,10 @@ verb_demo() {
 }
 
 verb_test() {
+  if [[ " $* " == *" --fast "* ]]; then # no root, and no system package
+    need_environment
+    exec "$python_bin" -m tests.tools.runner "$@"
+  fi
   ready "${HOSTS[@]}" "${COMPILERS[@]}" "${PROXIES[@]}" "${BACKUPS[@]}" shellcheck tmux curl
   [ "$(id -u)" -eq 0 ] || sudo -v || die "the layers that make hosts need root"
   exec "$python_bin" -m tests.tools.runner "$@"

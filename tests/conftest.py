@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import importlib.util
 import os
 
 from hypothesis import HealthCheck, settings
@@ -13,9 +12,8 @@ pytest_plugins = [
     "tests.support.plugins.report",
     "tests.texts.plugin",
     "tests.support.plugins.unmeasured",
+    "tests.lab.fixtures",
 ]
-if importlib.util.find_spec("tests.lab") and importlib.util.find_spec("tests.lab.fixtures"):
-    pytest_plugins.append("tests.lab.fixtures")
 
 # No example database: a failure prints a blob that reproduces it anywhere.
 settings.register_profile(
@@ -27,6 +25,7 @@ settings.register_profile(
 )
 settings.register_profile("ci", settings.get_profile("local"), derandomize=True)
 settings.load_profile("ci" if os.environ.get("CI") == "true" else "local")
+settings.register_profile("fast", settings.default, max_examples=20)
 
 # At the default of 700, the simulations spend much of their time in garbage collections.
 gc.set_threshold(10_000)

@@ -18,7 +18,7 @@ from tests.conventions.repository_copy import Copy, Verdict
 
 CONTRACT: Final = "proto/dray/api/v1"
 
-pytestmark = pytest.mark.timeout(960)  # the copy's whole type check, on a machine that is busy
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(960)]  # several layers, on a busy machine
 
 # Tests that break one rule each: name, body, line of the fault in the body (from 1), what is said.
 FAULTS: Final = {
@@ -191,7 +191,8 @@ class Spoilt:
 @pytest.fixture(scope="module")
 def spoilt(tmp_path_factory: pytest.TempPathFactory) -> Spoilt:
     """Run the static layers on a tree with all breaches."""
-    bench = Copy(tmp_path_factory.mktemp("spoilt") / "tree")
+    unused = ("benchmarks/", "tests/contract/", "tests/integration/", "tests/unit/")
+    bench = Copy(tmp_path_factory.mktemp("spoilt") / "tree", without=unused)
     for folder in ("node/health", "node/health/core"):
         bench.append(f"{folder}/__init__.py", '"""Is it healthy?"""\n')
     lines = {

@@ -30,7 +30,7 @@ Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 def functions(path: Path) -> Iterator[Function]:
     """Yield every function and method of a module, nested ones too."""
-    for node in ast.walk(tree.parsed(path)):
+    for node in tree.nodes(path):
         if isinstance(node, Function):
             yield node
 
@@ -52,15 +52,10 @@ def is_broad(handler: ast.ExceptHandler) -> bool:
 
 def broad_handlers(path: Path) -> Iterator[tuple[ast.ExceptHandler, str]]:
     """Yield every broad handler with the name of the innermost function that it is in."""
-    owner = {
-        node: function.name
-        for function in functions(path)  # outer functions first, so the innermost one stays
-        for node in ast.walk(function)
-        if isinstance(node, ast.ExceptHandler)
-    }
-    for node in ast.walk(tree.parsed(path)):
+    for node in tree.nodes(path):
         if isinstance(node, ast.ExceptHandler) and is_broad(node):
-            yield node, owner.get(node, "the module")
+            owners = [function.name for function in functions(path) if node in ast.walk(function)]
+            yield node, owners[-1] if owners else "the module"
 
 
 def test_functions_are_short() -> None:

@@ -32,7 +32,7 @@ def list_imports(path: Path) -> list[tuple[int, str]]:
     """Return the line and the dotted name of each import, including those in functions."""
     return [
         (node.lineno, f"{node.module}.{alias.name}" if hasattr(node, "module") else alias.name)
-        for node in ast.walk(tree.parsed(path))
+        for node in tree.nodes(path)
         if isinstance(node, ast.Import | ast.ImportFrom)
         for alias in node.names
     ]
@@ -40,7 +40,7 @@ def list_imports(path: Path) -> list[tuple[int, str]]:
 
 def list_attributes(path: Path) -> Iterator[tuple[int, str]]:
     """Yield the line and the dotted name of each attribute that is read from an imported name."""
-    nodes = list(ast.walk(tree.parsed(path)))
+    nodes = tree.nodes(path)
     imported = {
         alias.asname or alias.name: f"{node.module}.{alias.name}"
         for node in nodes
@@ -89,7 +89,7 @@ def list_texts(path: Path) -> Iterator[tuple[int, str]]:
     elif path.suffix == ".py" and re.search(r"\b(cli|tests|benchmarks)\b", path.read_text()):
         yield from list_imports(path)
         yield from list_attributes(path)
-        for node in ast.walk(tree.parsed(path)):
+        for node in tree.nodes(path):
             if isinstance(node, ast.Constant) and isinstance(node.value, str):
                 yield node.lineno, re.sub(r"from ([\w.]+) import (?=\w)", r"\1.", node.value)
         for number, line in enumerate(path.read_text().splitlines(), 1):
@@ -132,3 +132,15 @@ def test_module_names_and_paths_resolve() -> None:
                 if not PLACEHOLDER.search(name)
             ]
     assert not findings, tree.report(findings)
+
+
+def test_only_listed_modules_below_the_cli_start_it() -> None:
+    """The import contract cannot see a subprocess, so cli/README.md gives the reason for each."""
+    callers = {
+        str(path.relative_to(tree.TOP))
+        for path in tree.modules()
+        if path.relative_to(tree.TOP).parts[0] in ("docker_api", "dray", "node", "scheduler")
+        and re.search(r'"dray\.cli[".]', path.read_text())
+    }
+    section = (tree.TOP / "cli/README.md").read_text().partition("## Subprocesses")[2]
+    assert callers == set(re.findall(r"`([\w/]+\.py)`", section.partition("\n## ")[0]))

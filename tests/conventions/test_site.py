@@ -13,7 +13,7 @@ import pytest
 
 from tests.conventions import tree
 
-pytestmark = pytest.mark.timeout(600)  # the build takes about 20 s of CPU
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]  # the build takes about 20 s of CPU
 
 DOCS = tree.TOP / "docs"
 

@@ -55,6 +55,8 @@ SCRIPTS: Final = (
     "tests/vms/tour.sh",
     *(f"packaging/github-action/{name}.sh" for name in ("install", "deploy")),
 )
+FAST_ARGUMENTS: Final = ("-m", "not slow and not unmeasured", "--hypothesis-profile=fast")
+FAST_BYTECODE_CACHE: Final = Path(".dev/bytecode")
 LAYER_ALIASES: Final = {"house": "conventions"}
 LAB_VARIABLES: Final = "DRAY_LAB_BUNDLE,DRAY_LAB_CACHE,DRAY_LAB_ENGINE,DRAY_LAB_RELEASE"
 PYTHON_VARIABLES: Final = ("PYTHONPYCACHEPREFIX", "PYTHONPATH")
@@ -187,13 +189,13 @@ LAYERS: Final = (
     _static("imports", PYTHON, "-m", "tests.tools.import_contracts"),
     # Lint, format, compatibility with the baseline, and the generated code.
     _static("proto", PYTHON, "proto/generate.py", "--check"),
-    _static("shell", "shellcheck", "--severity=style", *SCRIPTS),
+    replace(_static("shell", "shellcheck", "--severity=style", *SCRIPTS), is_fast=False),
     _tests("conventions", 4500, fast=True),
-    _tests("unit", 4500, fast=True),
+    replace(_tests("unit", 4500, fast=True), usual_s=300),
     _tests("property", 4500, fast=True),
     _tests("simulation", 4500),
     COVERAGE,
-    *_split_off_labs(replace(_tests("contract", 1800, root=True), usual_s=400), {"runtime": 80}),
+    *_split_off_labs(replace(_tests("contract", 1800, root=True), usual_s=600), {"runtime": 80}),
     replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),
     *_split_off_labs(
         replace(_tests("integration", 1800, root=True), usual_s=280),
@@ -234,8 +236,8 @@ class Run:
         folder: Temporary files of everything that runs; removed at the end.
     """
 
-    def __init__(self, extra: list[str], *, has_coverage: bool) -> None:
-        self.extra = extra
+    def __init__(self, extra: list[str], *, has_coverage: bool, is_fast: bool) -> None:
+        self.extra = [*FAST_ARGUMENTS, *extra] if is_fast else extra
         self.has_coverage = has_coverage
         self.mark = cleanup.new_mark()
         self.folder = cleanup.make_folder(self.mark)
@@ -256,6 +258,8 @@ class Run:
         }
         if cleanup.RUN_VARIABLE in os.environ and sys.pycache_prefix:  # a test of this runner
             self.environment["PYTHONPYCACHEPREFIX"] = sys.pycache_prefix
+        elif is_fast:  # nothing runs with sudo, so the next run can use it too
+            self.environment["PYTHONPYCACHEPREFIX"] = str(FAST_BYTECODE_CACHE.resolve())
         self.environment.pop("PYTHONDONTWRITEBYTECODE", None)
         self.running: set[subprocess.Popen[bytes]] = set()
 
@@ -492,7 +496,7 @@ def _locked(number: int) -> bool:
 
 
 def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
-    """Return the chosen layers, the arguments for pytest, and whether to measure coverage."""
+    """Return the chosen layers, the arguments for pytest, and whether `--fast` was given."""
     own, _, extra = _split(arguments)
     parser = argparse.ArgumentParser(prog="./dev.sh test", description="Run the layers.")
     names = list(dict.fromkeys(layer.name for layer in LAYERS))
@@ -503,7 +507,7 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
         choices=names,
         help="only this; repeatable",
     )
-    parser.add_argument("--fast", action="store_true", help="static layers, unit and property")
+    parser.add_argument("--fast", action="store_true", help="quick checks that need only Python")
     parser.add_argument("--static", action="store_true", help="static layers only")
     parser.add_argument(
         "--bundle", nargs="?", const="", metavar="FILE", help="run e2e from it (default: build one)"
@@ -523,7 +527,7 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
         and (not options.fast or layer.is_fast)
         and (not options.static or layer.is_static)
     ]
-    return chosen, extra, COVERAGE in chosen
+    return chosen, extra, options.fast
 
 
 def _choose_bundle(name: str) -> None:
@@ -549,13 +553,13 @@ def _interrupted(number: int, _frame: object) -> None:
 
 def main(arguments: list[str]) -> int:
     """Run what the arguments choose; return the exit status."""
-    layers, extra, has_coverage = _options(arguments)
+    layers, extra, is_fast = _options(arguments)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupted)
     cleanup.adopt_orphans()
     for text in cleanup.end_stale() + cleanup.remove_stale_folders() + sweep_labs(layers):
         print(f"left by an earlier run, now ended: {text}", flush=True)
-    run = Run(extra, has_coverage=has_coverage)
+    run = Run(extra, has_coverage=COVERAGE in layers, is_fast=is_fast)
     outcomes: list[Outcome] = []
     status = 130
     try:
