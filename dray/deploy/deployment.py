@@ -295,7 +295,9 @@ class Deployment:
             read_registry_credentials, registries, self._environment, output.warn
         )
         pull = "missing" if options.no_recreate else options.pull
-        project = await pin_images(client, project, credentials, output.warn, pull=pull)
+        project = await pin_images(
+            client, project, credentials, lambda text: output.warn(f"warning: {text}"), pull=pull
+        )
         if not options.dry_run:  # these fail before anything is changed
             await check_existing_compose_volumes(client, project)
             if self._built_images:

@@ -115,7 +115,7 @@ async def pin_images(
             )
     for warning in dict.fromkeys(outcome.warning for outcome in outcomes.values()):
         if warning:
-            warn(f"warning: {warning}")
+            warn(warning)
     return _with_pins(project, {name: outcome.pin for name, outcome in outcomes.items()})
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -55,24 +56,27 @@ class _PendingPull:
 
 async def prepull_images(
     client: ImageCalls,
-    output: DeployOutput,
+    output: DeployOutput | None,
     project: ProjectSpec,
     credentials: Mapping[str, bytes],
     timeout_s: float | None = None,
-) -> None:
+) -> list[str]:
     """Have nodes fetch the images that services which run there are about to get.
 
     Args:
-        output: Receives messages about what is pulled, and what could not be.
+        output: Receives messages about what is pulled, and what could not be; None: nobody.
         credentials: Entries of Docker's `auths` as JSON, by registry.
         timeout_s: How long to wait for the images; None: `PREPULL_TIMEOUT_S`.
+
+    Returns:
+        The warnings.
 
     Raises:
         FailedPrecondition: No node could get an image.
     """
     pending_pulls = await _find_pending_pulls(client, project, credentials)
     if not pending_pulls:
-        return
+        return []
     timeout_s = timeout_s or PREPULL_TIMEOUT_S
     semaphore = asyncio.Semaphore(CONCURRENT_PULLS_MAX)
 
@@ -84,13 +88,15 @@ async def prepull_images(
                 if not await batch.pull_on_nodes():
                     return  # the other nodes would fail the same way
 
-    with TransferDisplay(output.err, is_color=output.is_color) as progress:
+    stream = output.err if output else io.StringIO()
+    with TransferDisplay(stream, is_color=bool(output and output.is_color)) as progress:
         try:
             async with asyncio.timeout(timeout_s):
                 await _gather_or_cancel(fetch(pull) for pull in pending_pulls)
         except TimeoutError:
             text = f"new images are still being pulled after {timeout_s:g} s; continuing"
-            progress.print_line(f"dray: warning: {text}")
+            progress.warn(text)
+    return progress.warnings
 
 
 async def _find_pending_pulls(
@@ -176,7 +182,7 @@ class _PullBatch:
                 context={"field": f"services.{self._pending_pull.service}.image"},
             )
         for refusal in self._pull_errors:
-            self._progress.print_line(f"dray: warning: {refusal}")
+            self._progress.warn(refusal)
         return has_any
 
     async def _pull_on_node(self, node: str) -> bool:
@@ -197,7 +203,7 @@ class _PullBatch:
                 self._is_disk_full |= isinstance(error, ResourceExhausted)
             elif error.code is not ErrorCode.UNIMPLEMENTED:  # that one is of the last release
                 text = f"{node} could not pull {name} in advance: {error.message}"
-                progress.print_line(f"dray: warning: {text}")
+                progress.warn(text)
             has_image = False
         else:
             has_image = True

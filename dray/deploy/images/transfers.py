@@ -59,6 +59,7 @@ class TransferDisplay:
 
     def __init__(self, stream: TextIO, *, is_color: bool = True) -> None:
         """Write to a stream, starting with the first update."""
+        self.warnings: list[str] = []
         self._stream = stream
         self._is_color = is_color
         self._is_terminal = can_redraw(stream)
@@ -79,6 +80,11 @@ class TransferDisplay:
                 self._live_display.console.print(text, soft_wrap=True)
         elif not (is_progress and (self._is_terminal or hides_progress(self._stream))):
             print(text, file=self._stream, flush=True)
+
+    def warn(self, text: str) -> None:
+        """Print a warning, and add it to `warnings`."""
+        self.warnings.append(text)
+        self.print_line(f"dray: warning: {text}")
 
     def record_progress(
         self, verb: str, image: str, node: str, done_bytes: int, total_bytes: int = 0

@@ -491,7 +491,7 @@ def read_addresses(path: Path, cluster_id: ClusterId) -> tuple[GossipAddress, ..
         if saved["cluster_id"] != cluster_id:
             return ()
         pairs = [(host, port) for host, port in saved["members"]]
-    except (OSError, ValueError, KeyError, TypeError):
+    except (OSError, ValueError, KeyError, TypeError):  # a missing or damaged file counts as none
         return ()
     return tuple(
         GossipAddress(host, port)

@@ -270,7 +270,7 @@ def _check_choice(cursor: ConfigCursor, key_spec: KeySpec) -> None:
 def _is_positive_duration(value: object) -> bool:
     try:
         return isinstance(value, str) and parse_duration(value) > 0
-    except DrayError:
+    except DrayError:  # not a duration
         return False
 
 

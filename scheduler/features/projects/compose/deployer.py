@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import io
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
@@ -37,21 +36,6 @@ _DRY_RUN_TIMEOUT_S: Final = 15.0
 _PULL_TIMEOUT_S: Final = 300.0  # then the rollout starts anyway; clients allow 400 s for the call
 
 _V = TypeVar("_V", views.ListNodesResponse, views.ListTasksResponse)
-
-
-class _WarningCollector:
-    """A `DeployOutput` that keeps warnings for the response, and drops progress lines."""
-
-    def __init__(self) -> None:
-        self.err = io.StringIO()
-        self.is_color = False
-
-    def warn(self, text: str) -> None:
-        self.err.write(f"{text}\n")
-
-    def list_warnings(self) -> list[str]:
-        lines = self.err.getvalue().splitlines()
-        return [text for line in lines if (text := line.partition("warning: ")[2])]
 
 
 class ComposeDeployer(Handlers):
@@ -128,34 +112,34 @@ class ComposeDeployer(Handlers):
         request.orphans[:] = loaded.orphans
         if not request.HasField("source"):
             request.source.CopyFrom(to_proto(loaded.source, spec_pb2.ProjectSource))
-        output = _WarningCollector()
+        image_warnings: list[str] = []
         try:
             # A retry must get the first result, even if the registry is down by now.
             result = None if request.write.dry_run else await self._writer.find_result(intent)
             if result is None:
-                project = await self._prepare_images(loaded, request, output)
+                project = await self._prepare_images(loaded, request, image_warnings)
                 authorize(project.name)
                 result = await self._apply_project(request, project, intent, draft_apply)
         except DrayError as error:
             _add_position(error, loaded)
             raise
-        warnings = (*result.warnings, *loaded.warnings, *output.list_warnings())
+        warnings = (*result.warnings, *loaded.warnings, *image_warnings)
         return dataclasses.replace(result, warnings=warnings)
 
     async def _prepare_images(
         self,
         loaded: LoadedBundle,
         request: cluster_pb2.ApplyProjectRequest,
-        output: _WarningCollector,
+        warnings: list[str],
     ) -> ProjectSpec:
         """Pin the images, and pull the new ones: a misspelt tag must not stop a container."""
         calls, clock = SchedulerImageCalls(self._app, request.header), self._environment.clock
         logins = {login.registry: login.auth for login in request.registry_credentials}
         project = await pin_images(
-            calls, loaded.project, logins, output.warn, pull=loaded.pull, clock=clock
+            calls, loaded.project, logins, warnings.append, pull=loaded.pull, clock=clock
         )
         if not request.write.dry_run:
-            await prepull_images(calls, output, project, logins, _PULL_TIMEOUT_S)
+            warnings += await prepull_images(calls, None, project, logins, _PULL_TIMEOUT_S)
         return project
 
     async def _apply_project(

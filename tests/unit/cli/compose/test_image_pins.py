@@ -51,7 +51,7 @@ class Cluster:
             self,
             project,
             {},
-            self.warnings.append,
+            lambda text: self.warnings.append(f"warning: {text}"),
             pull=pull,
             clock=SimpleNamespace(unix_s=lambda: NOW_S),
         )
