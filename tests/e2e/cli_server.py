@@ -7,6 +7,7 @@ imports the command once and forks for each call; the child continues as a new p
 from __future__ import annotations
 
 import contextlib
+import gc
 import importlib
 import json
 import os
@@ -31,6 +32,7 @@ REQUEST_BYTES_MAX: Final = 200_000  # what the kernel takes as one message
 IMPORTED: Final = (
     *("dray.cli.__main__", "dray.cli.base.connection", "dray.cli.views.lists"),
     *("dray.client", "dray.compose.loading", "dray.cli.workflows.wait.converged"),
+    *("dray.cli.views.details", "dray.deploy.deployment", "rich.table"),
 )
 
 
@@ -80,6 +82,7 @@ def _serve(path: str) -> NoReturn:
     """Answer in the background; return to the caller when questions can be asked."""
     for name in IMPORTED:
         importlib.import_module(name)
+    gc.freeze()  # or a collection in a child would copy all of these pages
     Path(path).unlink(missing_ok=True)
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     listening.bind(path)

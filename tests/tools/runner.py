@@ -171,9 +171,14 @@ def _split_off_labs(layer: Layer, labs: dict[str, float]) -> list[Layer]:
     return [*parts, replace(layer, command=functools.partial(list, rest))]
 
 
-# Measuring doubles a layer's CPU time on Python 3.11, so not every layer is measured.
+# Measuring doubles a layer's CPU time on Python 3.11, so only the unit layer is measured, and only
+# on request.
 COVERAGE: Final = Layer(
-    "coverage", lambda: [PYTHON, "-m", "tests.tools.coverage_report"], limit_s=900, after=("unit",)
+    "coverage",
+    lambda: [PYTHON, "-m", "tests.tools.coverage_report"],
+    limit_s=900,
+    after=("unit",),
+    is_optional=True,
 )
 LAYERS: Final = (
     # The file systems of other Debian releases, for hosts of the lab: fetched while others compute.
@@ -508,6 +513,7 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
         help="only this; repeatable",
     )
     parser.add_argument("--fast", action="store_true", help="quick checks that need only Python")
+    parser.add_argument("--coverage", action="store_true", help="add the unit tests' coverage")
     parser.add_argument("--static", action="store_true", help="static layers only")
     parser.add_argument(
         "--bundle", nargs="?", const="", metavar="FILE", help="run e2e from it (default: build one)"
@@ -518,6 +524,10 @@ def _options(arguments: list[str]) -> tuple[list[Layer], list[str], bool]:
             parser.error("--bundle needs --layer e2e, and no other layer")
         _choose_bundle(options.bundle)
     named = set(options.layer or (layer.name for layer in LAYERS if not layer.is_optional))
+    if options.coverage or COVERAGE.name in named:
+        if options.fast or options.static:
+            parser.error("coverage needs all unit tests: leave out --fast and --static")
+        named |= {COVERAGE.name, *COVERAGE.after}
     if "upstream" in named:
         named.add("builds")  # a first build would exceed a test's timeout
     chosen = [
