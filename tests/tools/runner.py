@@ -81,6 +81,8 @@ class Layer:
         is_optional: Whether it runs only when `--layer` names it, and so never in CI.
         needs_root: Whether it runs as root.
         has_labs: Whether it starts hosts with engines.
+        is_in_process: Whether its part without labs runs dray inside the test's process. That part
+            does not count as one that tests real daemons.
         part: Which part of the layer it is. The parts share a name and a summary line.
         usual_s: Roughly how long it takes; the longest parts start first.
         after: The layers that must end before it starts, if they are chosen too.
@@ -95,6 +97,7 @@ class Layer:
     is_optional: bool = False
     needs_root: bool = False
     has_labs: bool = False
+    is_in_process: bool = False
     part: str = ""
     usual_s: float = 0.0
     after: tuple[str, ...] = ()
@@ -200,7 +203,10 @@ LAYERS: Final = (
     _tests("property", 4500, fast=True),
     _tests("simulation", 4500),
     COVERAGE,
-    *_split_off_labs(replace(_tests("contract", 1800, root=True), usual_s=600), {"runtime": 80}),
+    *_split_off_labs(
+        replace(_tests("contract", 1800, root=True), usual_s=600, is_in_process=True),
+        {"runtime": 80},
+    ),
     replace(_tests("compatibility", 900, root=True), has_labs=True, usual_s=80),
     *_split_off_labs(
         replace(_tests("integration", 1800, root=True), usual_s=280),
@@ -419,8 +425,8 @@ def run_layers(run: Run, layers: list[Layer]) -> Iterator[Outcome]:
 
         try:
             for layer in sorted(layers, key=_start_order):
-                has_daemons = layer.has_labs or (layer.is_pytest and layer.needs_root)
-                pool = daemon_pool if has_daemons else other_pool
+                has_daemons = layer.is_pytest and layer.needs_root and not layer.is_in_process
+                pool = daemon_pool if has_daemons or layer.has_labs else other_pool
                 futures[layer.name].append(pool.submit(run_in_turn, layer))
             for parts in futures.values():
                 yield _merge([future.result() for future in parts])
