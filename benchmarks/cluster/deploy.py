@@ -25,7 +25,6 @@ import contextlib
 import json
 import os
 import statistics
-import subprocess
 import sys
 import tempfile
 import time
@@ -42,6 +41,7 @@ from dray.node.runtime.docker.core.answers import parse_rfc3339_ns
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import BUSYBOX, Host, Lab
 from tests.lab.etcd import EtcdCluster
+from tests.lab.swarm import docker
 from tests.lab.wait import wait_for
 
 HOSTS: Final = 5
@@ -64,14 +64,6 @@ services:
     stop_grace_period: 1s
     deploy: {{replicas: {replicas}, placement: {{preferences: [{{spread: node.hostname}}]}}}}
 """
-
-
-def docker(host: Host, *arguments: str) -> str:
-    """Run the docker command on a host's engine, and return what it printed."""
-    done = subprocess.run(
-        ["docker", "-H", host.docker_url, *arguments], check=True, capture_output=True, text=True
-    )
-    return done.stdout
 
 
 def last_start_s(hosts: Sequence[Host], replicas: int, filters: Mapping[str, str]) -> float:

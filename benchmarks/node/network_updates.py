@@ -37,7 +37,7 @@ from dray.model import (
     ServiceRevision,
     SlotKey,
 )
-from dray.names import NodeId, TaskId, id_text
+from dray.names import TaskId, id_text
 from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore
 from dray.node.interfaces import NetworkConfig, NetworkPeer
@@ -49,6 +49,7 @@ from dray.node.network.linux.firewall import Firewall
 from dray.node.network.linux.nft import NftClient
 from dray.node.network.linux.port_claims import PortClaims
 from dray.node.network.network import OverlayNetwork
+from tests.support.ids import node_id
 
 SERVICES: Final = 1_000
 ENDPOINTS: Final = 10
@@ -59,11 +60,6 @@ CHANGES: Final = 21
 
 Figures = dict[str, dict[str, float]]
 """By what was done: "median" and "best" milliseconds, and "processor": those of all processes."""
-
-
-def node_id(number: int) -> NodeId:
-    """Return the id of a numbered node."""
-    return NodeId(id_text(number.to_bytes(16, "big")))
 
 
 def config(address: str, peers: int, *, moved: int = -1) -> NetworkConfig:

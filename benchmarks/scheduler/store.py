@@ -14,7 +14,6 @@ import argparse
 import asyncio
 import json
 import os
-import resource
 import statistics
 import subprocess
 import sys
@@ -25,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from benchmarks.support.etcd3_baseline import installed
+from benchmarks.support.etcd3_baseline import cpu_s, installed
 from benchmarks.support.provenance import about, etcd_version
 from dray.addresses import parse_host_port
 from dray.model import StoreRevision
@@ -68,12 +67,6 @@ async def in_flight(limit: int, calls: Sequence[Callable[[], Awaitable[object]]]
         for _ in range(limit):
             group.create_task(work())
     return {"seconds": time.perf_counter() - begin_s, "cpu_seconds": cpu_s() - begin_cpu_s}
-
-
-def cpu_s() -> float:
-    """Return the processor time of this process, all threads."""
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    return usage.ru_utime + usage.ru_stime
 
 
 async def puts(store: EtcdStore) -> Figures:

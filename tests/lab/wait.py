@@ -49,7 +49,9 @@ def wait_for(
         time.sleep(poll_s or (SLOW_CHECK_POLL_S if is_slow else POLL_S))
 
 
-async def until(condition: Callable[[], object], deadline_s: float = 30.0) -> None:
+async def until(
+    condition: Callable[[], object], deadline_s: float = 30.0, poll_s: float = 0.01
+) -> None:
     """Let the event loop run until a condition holds.
 
     Raises:
@@ -57,4 +59,11 @@ async def until(condition: Callable[[], object], deadline_s: float = 30.0) -> No
     """
     async with asyncio.timeout(deadline_s):
         while not condition():
-            await asyncio.sleep(0.01)
+            await asyncio.sleep(poll_s)
+
+
+async def until_in_thread(condition: Callable[[], object], deadline_s: float = 40.0) -> None:
+    """Wait as `until` does, for a condition whose check blocks."""
+    async with asyncio.timeout(deadline_s):
+        while not await asyncio.to_thread(condition):
+            await asyncio.sleep(0.05)

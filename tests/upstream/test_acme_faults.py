@@ -16,7 +16,7 @@ from dray.scheduler.store.core.records import IngressKey
 from tests.lab.acme import EAB_KEY, EAB_KEY_ID, HERE, acme_server
 from tests.lab.acme_proxy import Response, acme_proxy, problem
 from tests.lab.ports import free_port
-from tests.support.clusters.acme import HOST, acme_cluster
+from tests.support.clusters.acme import HOST, acme_cluster, count_issued, metric
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -38,16 +38,6 @@ def _pebble(port, tmp_path_factory):
 def _proxy(pebble):
     with acme_proxy(pebble) as proxy:
         yield proxy
-
-
-async def count_issued(server) -> int:
-    """Return how many certificates a Pebble has issued."""
-    return await asyncio.to_thread(lambda: server.issued)
-
-
-def metric(rig, name: str) -> float | None:
-    """Return a metric of the host's certificate."""
-    return rig.metrics.families[name].values.get((HOST,))
 
 
 @pytest.fixture(name="eab_pebble", scope="module")

@@ -41,6 +41,7 @@ from dray.views import (
 from tests.contract.client.rig import DEADLINE_S, PATIENT, cluster
 from tests.contract.client.running_tasks import WEB, two_running
 from tests.contract.client.task_callers import TASKS, applied, shown_by
+from tests.lab.wait import until
 from tests.support.builders import node_id, task_id
 
 EVE = User("eve", Role.DEPLOYER, ("shop", "bank"))
@@ -79,13 +80,6 @@ class EndlessRelays:
 
     async def send(self, _message):
         """Discard the input."""
-
-
-async def wait_until(condition, interval_s=0.01):
-    """Poll a condition until the deadline."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not condition():
-            await asyncio.sleep(interval_s)
 
 
 @asynccontextmanager
@@ -144,12 +138,12 @@ async def test_all_streams_of_a_removed_user_end(scheduler):
             eve.load_image("n1", ImageIdentity("web:1", "sha256:1"), upload_forever()),
             return_exceptions=True,
         )
-        await wait_until(lambda: relays.open_count == 8)
+        await until(lambda: relays.open_count == 8, DEADLINE_S)
         await made.write(Delete(keys.user_key("eve")))
         errors = await asyncio.wait_for(outcomes, DEADLINE_S)
         assert [type(error) for error in errors] == [PermissionDenied] * 8
         assert all("eve was removed" in error.message for error in errors)
-        await wait_until(lambda: relays.open_count == 0)
+        await until(lambda: relays.open_count == 0, DEADLINE_S)
 
 
 @by_scheduler
@@ -164,9 +158,9 @@ async def test_a_client_that_does_not_read_loses_its_shell(scheduler):
             return counts[-1] == counts[-2] > 0
 
         async with eve.exec(ExecStart(WEB, ("yes",))) as session:
-            await wait_until(is_blocked, interval_s=0.1)
+            await until(is_blocked, DEADLINE_S, poll_s=0.1)
             await made.write(Delete(keys.user_key("eve")))
-            await wait_until(lambda: relays.open_count == 0)
+            await until(lambda: relays.open_count == 0, DEADLINE_S)
             with pytest.raises(PermissionDenied, match="eve was removed"):
                 await read_all(session.output())
 
@@ -198,9 +192,9 @@ async def test_port_forward_exits_when_a_connection_is_revoked(monkeypatch):
         context = Context(CliSettings(), io.StringIO(), io.StringIO())
         args = Namespace(address="127.0.0.1", target="web", ports=[port_forward.PortPair(0, 80)])
         command = asyncio.create_task(port_forward._forward_ports(args, context, WEB))
-        await wait_until(context.out.getvalue)
+        await until(context.out.getvalue, DEADLINE_S)
         _, writer = await asyncio.open_connection(*context.out.getvalue().split()[0].split(":"))
-        await wait_until(lambda: relays.open_count == 1)
+        await until(lambda: relays.open_count == 1, DEADLINE_S)
         await made.write(Delete(keys.user_key("eve")))
         with pytest.raises(PermissionDenied, match="eve was removed"):
             await asyncio.wait_for(command, DEADLINE_S)
@@ -226,7 +220,7 @@ async def test_a_renewal_extends_the_connections_of_that_login_only():
             await asyncio.gather(eve.list_nodes(), other_login.list_nodes())
             made.clock.ahead_s = 3_600.0
             await eve.renew_certificate(create_csr(load_private_key(tls.key)))
-            await wait_until(lambda: made.first.mirror.snapshot.users["eve"].renewals)
+            await until(lambda: made.first.mirror.snapshot.users["eve"].renewals, DEADLINE_S)
             made.clock.ahead_s = CERTIFICATE_VALIDITY_S + 60.0
             assert (await eve.list_nodes()).nodes
             with pytest.raises(PermissionDenied, match="has expired"):
@@ -315,7 +309,7 @@ async def test_a_stream_is_logged_with_its_service_when_it_starts(target):
     with capture_logs() as logged:
         async with connect_eve(user=User("eve", Role.ADMIN)) as (made, eve, relays):
             shell = asyncio.create_task(run_shell(eve, target))
-            await wait_until(lambda: relays.open_count == 1)
+            await until(lambda: relays.open_count == 1, DEADLINE_S)
             assert list_lines() == [("stream opened", "shop", "web")]
             await made.write(Delete(keys.user_key("eve")))
             with pytest.raises(PermissionDenied):

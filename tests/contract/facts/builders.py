@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
-
 from dray.model import (
     Endpoint,
     EndpointPort,
@@ -19,22 +17,13 @@ from dray.model import (
     ServiceRevision,
     SlotKey,
 )
-from dray.names import NodeId, TaskId, id_text
 from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
+from tests.support.ids import node_id_of as node_id
+from tests.support.ids import task_id
 
 __all__ = ["WEB", "endpoint", "fact", "member", "node_id", "service_fact", "task_id"]
 
 WEB = ServiceKey("shop", "web")
-
-
-def node_id(name: str) -> NodeId:
-    """Return the id that stands for a name."""
-    return NodeId(id_text(hashlib.sha256(name.encode()).digest()[:16]))
-
-
-def task_id(number: int) -> TaskId:
-    """Return the id of a numbered task."""
-    return TaskId(id_text(number.to_bytes(16, "big")))
 
 
 def member(

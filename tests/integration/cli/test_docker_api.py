@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import signal
-from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -16,6 +15,7 @@ import pytest
 from dray.model import Availability
 from tests.integration.cli import docker_api_server
 from tests.integration.cli.docker_api_server import DEADLINE_S, DRAY, served
+from tests.lab.wait import until_in_thread
 from tests.support.servers.scheduler import Schedulers
 
 schedulers = docker_api_server.schedulers
@@ -152,18 +152,11 @@ async def test_who_has_read_enough_ends_the_stream_in_the_cluster(
         reader = await asyncio.create_subprocess_exec(
             *("docker", "service", "logs", "-f", "shop_web"), env=made.environment
         )
-        await until(lambda: any(node.log_relays for node in made.nodes))
+        await until_in_thread(lambda: any(node.log_relays for node in made.nodes), DEADLINE_S)
         assert not await asyncio.to_thread(calls, schedulers, "StreamLogs")
         reader.send_signal(signal.SIGINT)
         await reader.wait()
-        await until(lambda: len(calls(schedulers, "StreamLogs")) == 1)
-
-
-async def until(is_so: Callable[[], bool]) -> None:
-    """Wait for something that a test has caused."""
-    async with asyncio.timeout(DEADLINE_S):
-        while not await asyncio.to_thread(is_so):
-            await asyncio.sleep(0.05)
+        await until_in_thread(lambda: len(calls(schedulers, "StreamLogs")) == 1, DEADLINE_S)
 
 
 def calls(schedulers: Schedulers, method: str) -> list[dict[str, Any]]:

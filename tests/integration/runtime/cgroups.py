@@ -1,10 +1,8 @@
-"""Finds a lab container's cgroup, and waits for changes to it."""
+"""Finds a lab container's cgroup from outside its host."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,10 +17,3 @@ def find_cgroup_from_outside(container: Container) -> str | None:
             if container.container_id in path.read_text():
                 return find_cgroup(replace(container, pid=int(path.parent.name)))
     return None
-
-
-async def wait_until(holds: Callable[[], object]) -> None:
-    """Poll a blocking condition."""
-    async with asyncio.timeout(40):
-        while not await asyncio.to_thread(holds):
-            await asyncio.sleep(0.05)

@@ -22,7 +22,8 @@ from dray.model import (
 from dray.node.volumes.capture import CaptureSource, PauseRegistry, capture_directories
 from dray.node.volumes.capture.freezer import start_freezer
 from tests.contract.runtime.rig import IMAGE, OBEYS, DockerRig, Program, running
-from tests.integration.runtime.cgroups import find_cgroup_from_outside, wait_until
+from tests.integration.runtime.cgroups import find_cgroup_from_outside
+from tests.lab.wait import until_in_thread
 from tests.support.clusters.node_agent import Rig, a_task, an_entry
 from tests.support.fakes.engine import FakeProgram
 
@@ -68,7 +69,7 @@ async def test_sqlite_keeps_its_sum(rig: DockerRig, tmp_path: Path, mode: str) -
     mounts = (*SYSTEM_MOUNTS, Mount(MountKind.BIND, str(data), "/data"))
     async with rig.runtime() as runtime:
         await running(runtime, rig.request(program, mounts=mounts))
-        await wait_until((data / "ready").exists)
+        await until_in_thread((data / "ready").exists)
         for number in range(CAPTURES):
             result = await capture_directories(
                 [CaptureSource(str(data), str(tmp_path / str(number)))],
@@ -115,7 +116,7 @@ async def test_a_pause_is_no_failure_of_the_task(rig: DockerRig, tmp_path: Path)
         await node.assign(a_task(), entries=(entry,))
         await node.reached(AttemptState.RUNNING)
         async with pause() as container_id:
-            await wait_until(lambda: read_state(container_id)["Health"]["FailingStreak"] >= 3)
+            await until_in_thread(lambda: read_state(container_id)["Health"]["FailingStreak"] >= 3)
             await node.published(1)
             assert (node.report().attempt, node.report().health) == (1, Health.HEALTHY)
             assert node.report().state is AttemptState.RUNNING
@@ -126,6 +127,6 @@ async def test_a_pause_is_no_failure_of_the_task(rig: DockerRig, tmp_path: Path)
         async with pause() as container_id:
             await node.assign(a_task(stop=True), entries=(entry,))
             await node.reached(AttemptState.STOPPING)
-            await wait_until(lambda: read_state(container_id)["Health"]["FailingStreak"] >= 2)
+            await until_in_thread(lambda: read_state(container_id)["Health"]["FailingStreak"] >= 2)
         await node.reached(AttemptState.STOPPED)
         assert (await asyncio.to_thread(read_state, container_id))["ExitCode"] == 5

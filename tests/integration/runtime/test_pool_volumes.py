@@ -21,7 +21,7 @@ from dray.node.volumes.pool import conversion, records, replacement
 from dray.node.volumes.pool.engine_volumes import LABEL_POOL, EngineVolumes
 from dray.views import TransferProgress, VolumeTarget
 from tests.contract.runtime.rig import DockerRig, Program, running
-from tests.integration.runtime.cgroups import find_cgroup_from_outside, wait_until
+from tests.integration.runtime.cgroups import find_cgroup_from_outside
 from tests.integration.runtime.pool_node import (
     CLUSTER_ID,
     DB,
@@ -31,6 +31,7 @@ from tests.integration.runtime.pool_node import (
     mount_of,
     open_node,
 )
+from tests.lab.wait import until_in_thread
 from tests.support.fakes.engine import FakeProgram
 
 WAL = a_volume("wal")
@@ -85,7 +86,7 @@ async def test_running_writers(rig: DockerRig, tmp_path: Path) -> None:
         await node.create(WAL)
         request = rig.request(COUNTS, mounts=(mount_of(DB), mount_of(WAL, "/wal")))
         writer = await running(node.runtime, request)
-        await wait_until((await node.locate("shop_wal") / "n").exists)
+        await until_in_thread((await node.locate("shop_wal") / "n").exists)
         report = await node.do("SNAPSHOT", DB, WAL, snapshot_id="s1")
         assert report.paused_s > 0
         assert (await node.do("SNAPSHOT", snapshot_id="s2")).paused_s == 0

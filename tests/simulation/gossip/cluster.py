@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import random
 from collections import deque
 from collections.abc import Callable, Hashable
@@ -36,6 +35,7 @@ from dray.node.gossip.core.interface import (
 from dray.node.gossip.core.members.echo_monitor import ECHO_INTERVAL_S, EchoMonitor, EchoTransport
 from dray.node.gossip.core.swim import SwimCore
 from tests.simulation.gossip.world import Action, Arm, Connect, Note, Outcome, Reply, Send, World
+from tests.support.ids import node_id_of
 
 __all__ = ["CLUSTER_ID", "PORT", "GossipCluster", "GossipMachine", "node_id_of"]
 
@@ -52,11 +52,6 @@ REACHES = {
     Outcome.REFUSED: ReachKind.REFUSED,
     Outcome.ACCEPTED: ReachKind.ACCEPTED,
 }
-
-
-def node_id_of(name: str) -> NodeId:
-    """Return the id of the simulated node of this name: made of it, spread over all buckets."""
-    return NodeId(id_text(hashlib.sha256(name.encode()).digest()[:16]))
 
 
 class GossipMachine:

@@ -165,3 +165,13 @@ async def acme_cluster(http_port: int, home: Path) -> AsyncIterator[AcmeCluster]
                     yield rig
                 finally:
                     await rig.stop_leader()
+
+
+async def count_issued(server) -> int:
+    """Return how many certificates a Pebble has issued."""
+    return await asyncio.to_thread(lambda: server.issued)
+
+
+def metric(rig, name: str) -> float | None:
+    """Return a metric of the host's certificate."""
+    return rig.metrics.families[name].values.get((HOST,))

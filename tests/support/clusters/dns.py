@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import random
 from collections.abc import Iterable
 
@@ -23,13 +22,14 @@ from dray.model import (
     ServiceRevision,
     SlotKey,
 )
-from dray.names import NodeId, TaskId, id_text
+from dray.names import TaskId, id_text
 from dray.node.dns.core.names import Labels
 from dray.node.dns.core.resolver import EncodedResponse, resolve
 from dray.node.dns.core.wire import TCP_BYTES_MAX, Query, parse_query
 from dray.node.dns.core.zone import HOST_CLIENT, DnsClient, Zone, ZoneConfig
 from dray.node.gossip.core.facts.packing import encode_service_facts, service_fact_name
 from dray.node.gossip.core.facts.store import FactStore, FactStoreView
+from tests.support.ids import node_id_of as node_id
 
 __all__ = [
     "HOME",
@@ -47,11 +47,6 @@ __all__ = [
 RANGES = ("10.192.0.0/11", "10.224.0.0/16", "fd00:d7a7::/48")
 HOME = "a"
 WEB = ServiceKey("shop", "web")
-
-
-def node_id(name: str) -> NodeId:
-    """Return the id that stands for a node's name."""
-    return NodeId(id_text(hashlib.sha256(name.encode()).digest()[:16]))
 
 
 def an_asker(project: str = "shop", *networks: str) -> DnsClient:

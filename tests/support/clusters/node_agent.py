@@ -29,7 +29,7 @@ from dray.model import (
     TaskSpecEntry,
     TaskTemplate,
 )
-from dray.names import ClusterId, NodeId, TaskId, id_text
+from dray.names import ClusterId, NodeId, id_text
 from dray.node.agent.agent import Agent, AgentDependencies, AgentSettings
 from dray.node.agent.core.assignment import RejectedAssignment
 from dray.node.agent.disk.data_directory import DataDirectory
@@ -38,17 +38,13 @@ from dray.node.agent.singletons import NullGuard, SingletonGuard
 from dray.node.agent.tasks.contents import Content, ContentFileStore
 from dray.node.agent.tasks.write_leases import NullFence, VolumeFence
 from dray.node.runtime.interface import Runtime
+from tests.support.ids import task_id
 
 CLUSTER = ClusterId(id_text(b"c" * 16))
 NODE = NodeId(id_text(b"n" * 16))
 EPOCH = Epoch(1, 5)
 WAIT_S = 10.0  # on the fake engine
 IMAGE = "web:1"
-
-
-def task_id(number: int) -> TaskId:
-    """Return the id of a task."""
-    return TaskId(id_text(number.to_bytes(16, "big")))
 
 
 def a_task(number: int = 1, service: str = "web", *, stop: bool = False) -> TaskAssignment:

@@ -12,21 +12,11 @@ from dray.model import (
     ServiceRevision,
     SlotKey,
 )
-from dray.names import NodeId, TaskId, id_text
 from dray.node.network.core.table.ruleset import AddressLayout
+from tests.support.ids import node_id, task_id
 
 LAYOUT = AddressLayout("10.192.2.0/23", "10.192.0.0/11", "10.224.0.0/16")
 VIP = "10.224.0.1"
-
-
-def node_id(number: int) -> NodeId:
-    """Return the id of a numbered node."""
-    return NodeId(id_text(number.to_bytes(16, "big")))
-
-
-def task_id(number: int) -> TaskId:
-    """Return the id of a numbered task."""
-    return TaskId(id_text(number.to_bytes(16, "big")))
 
 
 def address(number: int) -> str:
