@@ -83,8 +83,9 @@ OTHERS = ("10.0.0.2", "db1", "unix:///run/other.sock")
 
 
 @pytest.fixture
-def member(tmp_path: Path) -> HostLayout:
+def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HostLayout:
     """Return the paths of a manager that was off while all authorities were replaced."""
+    monkeypatch.setattr("os.geteuid", lambda: 0)
     layout = HostLayout(tmp_path)
     own, (address, name, docker_host) = layout.node_tls_files, OTHERS
     for path in (

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 import hashlib
+import os
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
@@ -546,7 +547,8 @@ async def test_configs_and_secrets_become_files_and_are_checked(rig: FakeRig) ->
     ref = ContentRef(
         ContentKind.SECRET, "key", "shop_key", hashlib.sha256(b"salthunter2").digest(), 7
     )
-    entry = an_entry(secrets=(FileMount("key", "/run/secrets/key", mode=0o400),))
+    owner = str(os.getuid()), str(os.getgid())
+    entry = an_entry(secrets=(FileMount("key", "/run/secrets/key", *owner, mode=0o400),))
     rig.leader.contents["key"] = Content(b"other")
     async with rig.daemon():
         parts = ProjectParts("shop", contents=(ref,))
