@@ -240,6 +240,18 @@ class NodeNetwork(Protocol):
         """
         ...
 
+    async def hold_connections(self, absent: frozenset[str], starting: frozenset[str]) -> None:
+        """Leave new connections to some of this node's addresses unanswered, so that TCP retries.
+
+        Args:
+            absent: All addresses that accept no new connection.
+            starting: All those that refuse none: only connections to closed ports wait.
+
+        Raises:
+            DrayError: It is not possible now; the change is applied later.
+        """
+        ...
+
     async def pop_contacted_addresses(self) -> frozenset[str]:
         """Return the watched addresses that received a connection since the last call.
 

@@ -72,6 +72,7 @@ async def _fetch_ports(
     from dray.cli.workflows.logs.stream import has_exited
     from dray.cli.workflows.wait.started import POLL_INTERVAL_S, fetch_replicas, is_start_due
     from dray.clock import SystemClock
+    from dray.cluster.port_ranges import expand_ports
     from dray.utils.polling import poll
 
     async for _ in poll(SystemClock(), POLL_INTERVAL_S, START_TIMEOUT_S):
@@ -85,7 +86,7 @@ async def _fetch_ports(
         raise FailedPrecondition(f"{name.service} is not running", hint="see `dray ps -a`")
     if all(task.state.name in ("COMPLETED", "FAILED") for task in tasks):
         context.warn(f"warning: {name.service} is not running")
-    return service.record.spec.ports
+    return tuple(expand_ports(service.record.spec.ports))
 
 
 def _format_address(port: PublishedPort) -> str:

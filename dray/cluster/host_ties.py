@@ -134,7 +134,12 @@ def _find_network_ties(project: _Services) -> Iterator[HostTie]:
     on_host = {key for key, spec in clients.items() if spec.task.network_mode is NetworkMode.HOST}
     ports = [(key, port) for key, spec in project.items() for port in spec.ports]
     servers = on_host | {key for key, port in ports if port.mode is PublishMode.HOST}
-    everywhere = {port.published for _, port in ports if port.mode is PublishMode.INGRESS}
+    everywhere = {
+        number
+        for _, port in ports
+        if port.mode is PublishMode.INGRESS
+        for number in range(port.published, port.published + port.count)
+    }
     if servers:
         dependents = (key for key in clients if list_host_ports_called(clients[key]) - everywhere)
         yield HostTie(HOST_NETWORK, frozenset({*clients, *servers}), frozenset(dependents))

@@ -7,6 +7,7 @@ import hashlib
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from dray.cluster.port_ranges import normalize_ports
 from dray.model import PublishedPort, PublishMode, ServiceKey
 
 __all__ = ["PortQuery", "PortRefusal", "PortReport", "ServicePorts", "digest_ports"]
@@ -75,7 +76,7 @@ def digest_ports(ports: Iterable[PublishedPort]) -> bytes:
     """
     lines = sorted(
         f"{port.host_ip} {port.published} {port.target} {port.protocol.value}"
-        for port in ports
-        if port.mode is PublishMode.INGRESS
+        + (f" {port.count}" if port.target_end else "")
+        for port in normalize_ports(port for port in ports if port.mode is PublishMode.INGRESS)
     )
     return hashlib.sha256("\n".join(lines).encode()).digest()[:8] if lines else b""

@@ -12,6 +12,7 @@ import enum
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, TypeAlias
 
+from dray.cluster.port_ranges import expand_ports
 from dray.cluster.simple_keys import SIMPLE_KEYS
 from dray.model import (
     GLOBAL_KINDS,
@@ -37,6 +38,7 @@ from dray.model import (
     NetworkSpec,
     ProjectSpec,
     PublishedPort,
+    PublishMode,
     PullPolicy,
     ResourceLimits,
     SecretSpec,
@@ -47,6 +49,7 @@ from dray.model import (
     VolumeSpec,
 )
 from dray.units import format_bytes, format_cpus, format_duration
+from dray.views.text import format_ports
 
 _Config: TypeAlias = dict[str, Any]
 
@@ -237,7 +240,7 @@ def _export_service(service: ServiceSpec) -> _Config:
     return _export_container(task.container) | _drop_empty(
         {
             **_export_networking(task),
-            "ports": [_export_port(port) for port in service.ports],
+            "ports": [entry for port in service.ports for entry in _export_ports(port)],
             "depends_on": {
                 dependency.service: _export_dependency(dependency)
                 for dependency in service.depends_on
@@ -322,6 +325,13 @@ def _export_networking(task: TaskTemplate) -> _Config:
         "links": [f"{link.service}:{link.alias}" for link in task.links],
         "expose": list(task.expose),
     }
+
+
+def _export_ports(port: PublishedPort) -> list[_Config | str]:
+    """Return a range in the short syntax, if that can express it; otherwise each port."""
+    if not port.target_end or port.mode is PublishMode.HOST or port.name or port.app_protocol:
+        return [_export_port(single) for single in expand_ports([port])]
+    return [format_ports([port]).replace("->", ":")]
 
 
 def _export_port(port: PublishedPort) -> _Config:

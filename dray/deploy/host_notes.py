@@ -13,6 +13,7 @@ from dray.cluster.host_ties import (
     list_host_ports_called,
 )
 from dray.cluster.label_proxies import SCOPE_LABEL, is_label_proxy_service
+from dray.cluster.port_ranges import expand_ports
 from dray.model import GLOBAL_KINDS, MountKind, ProjectSpec, PublishMode, ServiceKey, ServiceSpec
 
 _COMMON_DEVICES: Final = tuple(
@@ -28,7 +29,7 @@ def check_host_assumptions(services: Sequence[ServiceSpec], project: ProjectSpec
         return
     ties = find_host_ties({ServiceKey(project.name, spec.name): spec for spec in project.services})
     served = {key.service for tie in ties if tie.medium == HOST_NETWORK for key in tie.services}
-    ports = (port for spec in project.services for port in spec.ports)
+    ports = (port for spec in project.services for port in expand_ports(spec.ports))
     everywhere = {port.published for port in ports if port.mode is PublishMode.INGRESS}
     for service in services:
         if service.mode.kind in GLOBAL_KINDS or service.placement.constraints:

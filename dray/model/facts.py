@@ -30,7 +30,7 @@ __all__ = [
     "ServiceFacts",
 ]
 
-FACTS_BYTES_MAX: Final = 32_768  # bytes of all facts of one node
+FACTS_BYTES_MAX: Final = 65_536  # of all facts of one node; older releases receive no more
 MEMBERS_MAX: Final = 1_000  # nodes that gossip is built and measured for
 ENDPOINTS_MAX: Final = 50_000  # endpoints in the cluster that it is built and measured for
 

@@ -188,6 +188,11 @@ class NodeInfo:
         """Whether it waits for the client of a run; older releases start it without its input."""
         return self.wire_minor >= 15
 
+    @property
+    def knows_port_ranges(self) -> bool:
+        """Whether it publishes all ports of a range; older releases publish only the first."""
+        return self.wire_minor >= 16
+
 
 @dataclass(frozen=True, slots=True)
 class NodeRecord:

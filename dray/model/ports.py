@@ -25,9 +25,9 @@ class PublishMode(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class PublishedPort:
-    """One port that is reachable from outside the cluster.
+    """One port or range that is reachable from outside the cluster.
 
-    Ranges are written out, one entry a port.
+    Ranges are written out, unless the service has many ports: see `dray.cluster.port_ranges`.
 
     Attributes:
         target: Port in the container, 1 to 65535.
@@ -40,6 +40,8 @@ class PublishedPort:
         app_protocol: "http", "grpc" …; for display and proxies.
         takes_over: Receive new connections even while another program on the node holds the port,
             as during a migration. Changing it does not replace tasks.
+        target_end: Last container port of a range, which is published one to one from `published`
+            on; 0: one port.
     """
 
     target: int
@@ -51,6 +53,17 @@ class PublishedPort:
     name: str = ""
     app_protocol: str = ""
     takes_over: bool = False
+    target_end: int = 0
+
+    @property
+    def count(self) -> int:
+        """How many ports it publishes."""
+        return max(1, self.target_end - self.target + 1)
+
+    @property
+    def last_published(self) -> int:
+        """The highest port of the nodes that it may take."""
+        return max(self.published + self.count - 1, self.published_end)
 
     @property
     def listens_on(self) -> str:

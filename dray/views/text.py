@@ -85,7 +85,7 @@ def _continues_range(before: PublishedPort, port: PublishedPort) -> bool:
     return (
         before.published > 0
         and not before.published_end
-        and (port.published, port.target) == (before.published + 1, before.target + 1)
+        and port.published - before.published == port.target - before.target == before.count
         and (port.protocol, port.host_ip) == (before.protocol, before.host_ip)
         and port.mode is before.mode
     )
@@ -93,10 +93,11 @@ def _continues_range(before: PublishedPort, port: PublishedPort) -> bool:
 
 def _format_port_mapping(ports: Sequence[PublishedPort]) -> str:
     first, last = ports[0], ports[-1]
-    published = _format_port_range(first.published, last.published_end or last.published)
+    published = _format_port_range(first.published, last.last_published)
+    target = _format_port_range(first.target, last.target_end or last.target)
     host = f"[{first.host_ip}]" if ":" in first.host_ip else first.host_ip
     where = f"{host}:{published}" if host else published
-    return f"{where}->{_format_port_range(first.target, last.target)}/{enum_name(first.protocol)}"
+    return f"{where}->{target}/{enum_name(first.protocol)}"
 
 
 def _format_port_range(first: int, last: int) -> str:

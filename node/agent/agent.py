@@ -24,6 +24,7 @@ from dray.model import (
 )
 from dray.model.project import has_data
 from dray.names import ClusterId, NodeId, TaskId, job_of_run
+from dray.node.agent.connection_holder import ConnectionHolder
 from dray.node.agent.core.adoption import (
     adopt_task,
     explain_foreign_container,
@@ -231,6 +232,9 @@ class Agent:
         self._may_restart_by_exited_id: dict[str, bool] = {}
         node = describe_node(settings.node_id, settings.node_name, machine())
         self._publisher = EndpointPublisher(parts.discovery, parts.network, settings.address, node)
+        self._holder = ConnectionHolder(
+            self.tasks, parts.network, parts.discovery, parts.runtime, parts.clock
+        )
         self.endpoints_published = asyncio.Event()
         self.has_adopted_containers = False
         self._has_host_rebooted = False
@@ -523,6 +527,7 @@ class Agent:
         """Return whether a container may start now; a singleton's is guarded from then on."""
         if work.attempt == 1 and self._parts.wait_for_dns is not None:  # a restart is no new client
             await self._parts.wait_for_dns()
+        await self._holder.hold_before_start(work)
         if self._write_leases.has_stop_signal(work):
             self._update_stop_signals()
         return not work.spec_entry.singleton or await self.singletons.register_with_guard(
@@ -535,6 +540,10 @@ class Agent:
             for state in self.tasks.states.values()
             if state.container_id and not state.has_attempt_ended
         )
+
+    async def hold_for_successor(self, state: TaskState) -> bool:
+        """Make a stopping task's new connections wait, if a successor follows; return whether."""
+        return await self._holder.hold_before_stop(self.get_attempt_spec(state), state)
 
     def has_lease_expired(self, task_id: TaskId) -> bool:
         """Return whether a singleton was killed because its lease expired."""
@@ -616,6 +625,7 @@ class Agent:
                 group.create_task(self._monitor_ports(), name="ports")
                 group.create_task(self._allow_start_from_disk(), name="restart wait")
                 group.create_task(self._make_scale_to_zero().run(), name="sleeping")
+                group.create_task(self._holder.run(lambda: self.assigned), name="held connections")
                 group.create_task(self.volume_remover.run(self.cluster_id), name="volumes")
                 group.create_task(self.log_archive.run(), name="log archive")
                 await asyncio.get_running_loop().create_future()
@@ -640,13 +650,9 @@ class Agent:
     def _make_scale_to_zero(self) -> ScaleToZeroController:
         """Create the controller that scales idle containers to zero."""
         parts = self._parts
-
-        def may_sleep(task_id: TaskId) -> bool:
-            return self.get_attempt_spec(self.tasks.states[task_id]).spec_entry.sleeps
-
         return ScaleToZeroController(
             self.tasks,
-            may_sleep,
+            lambda task_id: self.get_attempt_spec(self.tasks.states[task_id]).spec_entry.sleeps,
             self._wake_runner,
             parts.network,
             parts.runtime,
@@ -953,7 +959,9 @@ class Agent:
             for state in states
             if (peer_state := self._state_for_peers(state)) is not None
         )
-        self._publisher.publish(self.assigned, states, serving, self._departed.values())
+        self._publisher.publish(
+            self.assigned, states, serving, self._departed.values(), self._holder.stand_ins
+        )
         self.tasks.set_publication_errors(self._publisher.errors)
 
     def _state_for_peers(self, state: TaskState) -> TaskState | None:

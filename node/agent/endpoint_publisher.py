@@ -8,6 +8,7 @@ from dray.model import ServiceFacts, ServiceKey
 from dray.names import TaskId
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import AttemptSpec
+from dray.node.agent.core.held_connections import StandIn, add_stand_ins
 from dray.node.agent.core.published_endpoints import (
     build_service_facts,
     group_member_tasks,
@@ -42,17 +43,19 @@ class EndpointPublisher:
         states: tuple[TaskState, ...],
         serving: tuple[TaskState, ...],
         departed: Iterable[AttemptSpec],
+        stand_ins: tuple[StandIn, ...] = (),
     ) -> None:
         """Reserve the addresses of members, and publish; `serving` are tasks as peers see them."""
         reserved = self._network.reserve_addresses(group_member_tasks(assigned, states))
-        if assigned is self._assigned and (serving, reserved) == self._inputs:
+        if assigned is self._assigned and (serving, reserved, stand_ins) == self._inputs:
             return
-        self._assigned, self._inputs = assigned, (serving, reserved)
+        self._assigned, self._inputs = assigned, (serving, reserved, stand_ins)
         # After a reboot, the network may not have loaded its addresses yet.
         addresses = {state.slot: state.address for state in states} | dict(reserved)
         facts = build_service_facts(
             assigned, serving, self._address, departed, self._node, addresses
         )
+        facts = add_stand_ins(facts, stand_ins)
         preferences = list_zone_preferences(assigned)
         for service in sorted(preferences ^ self._zone_preferences):
             value = b"1" if service in preferences else None

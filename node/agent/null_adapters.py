@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dray.addresses import HostPort
+from dray.cluster.port_ranges import expand_ports
 from dray.model import (
     EndpointView,
     Fact,
@@ -56,7 +57,7 @@ class SingleDockerNetwork:
         """Attach to the Docker network, with the ports that are published in host mode."""
         forwarded = tuple(
             ForwardedPort(port.target, port.published, port.protocol.name.lower(), port.host_ip)
-            for port in ports
+            for port in expand_ports(ports)
             if port.mode is PublishMode.HOST and self._name != "none"
         )
         return TaskNetworkAttachment(ContainerNetwork(self._name, ports=forwarded))
@@ -90,6 +91,9 @@ class SingleDockerNetwork:
 
     async def watch_addresses(self, watched: Mapping[str, bool]) -> None:
         """Do nothing: connections are not watched."""
+
+    async def hold_connections(self, absent: frozenset[str], starting: frozenset[str]) -> None:
+        """Do nothing: connections are refused."""
 
     async def pop_contacted_addresses(self) -> frozenset[str]:
         """Return nothing."""

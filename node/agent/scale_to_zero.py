@@ -2,8 +2,8 @@
 
 Only the first replica of a service that may scale to zero sleeps; the leader removes the others.
 Its task stays on this node, so no leader is needed to wake it. Peers keep routing connections to
-its address. While nothing listens there, nftables drops the packets and the clients' kernels
-retransmit.
+its address. While no container runs there, nftables drops the packets and the clients' kernels
+retransmit. From its start until it listens, `connection_holder.py` keeps them waiting.
 """
 
 from __future__ import annotations
@@ -25,7 +25,6 @@ from dray.node.runtime.interface import Runtime
 IDLE_TIMEOUT_S: Final = 300.0  # without a connection, before a container sleeps
 POLL_INTERVAL_S: Final = 5.0  # poll interval while all of them run
 ASLEEP_POLL_INTERVAL_S: Final = 0.2  # while one sleeps: a client may be waiting
-LISTEN_TIMEOUT_S: Final = 10.0  # after its start; then connections are let through in any case
 
 
 class ScaleToZeroController:
@@ -125,8 +124,7 @@ class ScaleToZeroController:
         elif state.state is not AttemptState.RUNNING:
             return
         elif is_busy:
-            if task_id in self._blocked_task_ids and await self._is_accepting_connections(state):
-                self._blocked_task_ids.discard(task_id)
+            self._blocked_task_ids.discard(task_id)
         elif await self._has_connections(state):
             self._last_connection_at_s[task_id] = now_s
         elif task_id in self._blocked_task_ids:  # still idle after its packets were blocked
@@ -138,13 +136,6 @@ class ScaleToZeroController:
         if task_id in self._tasks.states:
             self._tasks.apply_event(task_id, event)
             self._wake_runner(task_id)
-
-    async def _is_accepting_connections(self, state: TaskState) -> bool:
-        """Return whether a container is listening, or has had enough time to."""
-        if self._clock.unix_s() - state.started_unix_s > LISTEN_TIMEOUT_S:
-            return True
-        pid = await self._get_container_pid(state)
-        return bool(pid) and await self._network.is_listening(pid)
 
     async def _has_connections(self, state: TaskState) -> bool:
         pid = await self._get_container_pid(state)

@@ -24,6 +24,7 @@ from dray.model import (
     ServiceKey,
 )
 from dray.names import NodeId, TaskId
+from dray.node.core.gossiped_ports import unpack_ports
 from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint
 from dray.node.gossip.core.facts.packing import service_fact_name
 from dray.node.interfaces import NetworkConfig, NetworkPeer
@@ -40,6 +41,7 @@ from dray.node.network.core.table.load_balancing import (
     service_match_entries,
 )
 from dray.node.network.core.table.moved_members import MovedMembers
+from dray.node.network.core.table.ruleset import HOST_PORTS_SET
 from dray.node.network.core.table.service_table import ServiceTable
 from dray.node.network.core.table.state import NftEntries, NftEntry, NftTableState
 from dray.node.network.linux.bridge_ports import HairpinModeTracker
@@ -52,6 +54,8 @@ CONNTRACK_TIME_SHARE_MAX: Final = 0.02
 CONNTRACK_DELAY_MAX_S: Final = 1.0
 _PEERS_OWNER: Final = "peers"
 _MOVED_OWNER: Final = "moved"
+_HOST_PORTS_OWNER: Final = "host ports"
+_HELD_OWNER: Final = "held"
 _WATCHED_OWNER: Final = "watched"
 _PREVIOUS_TABLE_OWNER: Final = "~previous"  # sorts after all other owners, which are served first
 
@@ -78,7 +82,7 @@ class LoadBalancerTable:
         self._node_id: NodeId = config.node_id
         self._table = NftTableState(plan.build_address_layout(config))
         self._services: dict[ServiceKey, ServiceTable] = {}
-        self._udp_ports_by_service: dict[ServiceKey, frozenset[int]] = {}
+        self._udp_ports_by_service: dict[ServiceKey, frozenset[range]] = {}
         self._tasks: dict[TaskId, AttachedTask] = {}
         self._local_networks: frozenset[str] = frozenset()
         self._view: FactView | None = None
@@ -86,7 +90,7 @@ class LoadBalancerTable:
         self._changed_services: set[ServiceKey] = set()  # since their entries were made
         self._addresses_to_flush: set[str] = set()  # addresses whose connections must be closed
         self._next_scan_at_s = -math.inf
-        self._new_udp_ports: set[int] = set()  # UDP ports that were published since the last write
+        self._new_udp_ports: set[range] = set()  # published since the last write
         self._udp_error = ""
         self._previous_table: PreviousTable | None = None
         self._has_ipv6 = False
@@ -202,9 +206,16 @@ class LoadBalancerTable:
         }
         self._table.set_owner_entries(_WATCHED_OWNER, entries)
 
+    def set_held_addresses(self, absent: Iterable[str], starting: Iterable[str]) -> None:
+        """Replace the addresses of `NodeNetwork.hold_connections`; not written yet."""
+        entries = {NftEntry("held", address): "" for address in absent}
+        entries |= {NftEntry("starting", address): "" for address in starting}
+        self._table.set_owner_entries(_HELD_OWNER, entries)
+
     def retry_port_claims(self) -> None:
         """Retry claiming ports that other programs were using; not written yet."""
         self._port_claims.bind_freed_ports()
+        self._port_claims.scan_host_ports()
         self._changed_services |= self._port_errors_by_service.keys()
 
     def alive_peers(self, config: NetworkConfig) -> list[NetworkPeer]:
@@ -301,7 +312,10 @@ class LoadBalancerTable:
         self._udp_error = ""
         try:
             if self._new_udp_ports:
-                self._firewall.delete_udp_conntrack_entries(self._new_udp_ports)
+                if single := {ports[0] for ports in self._new_udp_ports if len(ports) == 1}:
+                    self._firewall.delete_udp_conntrack_entries(single)
+                if ranges := [ports for ports in self._new_udp_ports if len(ports) > 1]:
+                    self._firewall.delete_unanswered_udp_flows(ranges)
                 self._new_udp_ports.clear()
         except DrayError as error:
             self._udp_error = f"UDP flows to newly published ports cannot be redirected: {error}"
@@ -348,6 +362,12 @@ class LoadBalancerTable:
             services, self._services_that_lost_ports = self._services_that_lost_ports, set()
             self._recompute_services(view, services)
         self._table.set_owner_entries(_MOVED_OWNER, self.moved_members.build_entries())
+        kept = (
+            f"{protocol} . {number}" for protocol, number in self._port_claims.list_host_ports()
+        )
+        self._table.set_owner_entries(
+            _HOST_PORTS_OWNER, {NftEntry(HOST_PORTS_SET, key): "" for key in kept}
+        )
 
     def _recompute_services(self, view: FactView, keys: Iterable[ServiceKey]) -> None:
         for key in sorted(keys):
@@ -361,7 +381,7 @@ class LoadBalancerTable:
         update = service.follow(by_node, facts.vip if facts else "", networks, table.layout)
         ports: tuple[NodePort, ...] = ()
         if facts is not None and facts.published:
-            self._port_digests[key] = digest_ports(facts.published)
+            self._port_digests[key] = digest_ports(unpack_ports(facts.published))
         else:
             self._port_digests.pop(key, None)
         if facts is None:
@@ -453,7 +473,8 @@ class LoadBalancerTable:
     ) -> tuple[NodePort, ...]:
         """Claim a service's ports; return those that were free, the others become problems."""
         claims = {
-            port: PortClaim(port.protocol, port.host_ip, port.published_port) for port in ports
+            port: PortClaim(port.protocol, port.host_ip, port.published_port, port.count)
+            for port in ports
         }
         self._port_claims.release_all_except(name, claims.values())
         self._reclaim_ports_from_lost_services(key, name, claims.values())
@@ -489,7 +510,11 @@ class LoadBalancerTable:
 
     def _track_udp_ports(self, key: ServiceKey, served: Iterable[NodePort]) -> None:
         """Record which UDP ports are new."""
-        ports = frozenset(port.published_port for port in served if port.protocol == "udp")
+        ports = frozenset(
+            range(port.published_port, port.published_port + port.count)
+            for port in served
+            if port.protocol == "udp"
+        )
         self._new_udp_ports |= ports - self._udp_ports_by_service.pop(key, frozenset())
         if ports:
             self._udp_ports_by_service[key] = ports

@@ -481,6 +481,10 @@ class OverlayNetwork:
             partial(LoadBalancerTable.set_watched_addresses, watched=watched)
         )
 
+    async def hold_connections(self, absent: frozenset[str], starting: frozenset[str]) -> None:
+        """Make connections wait; see `NodeNetwork.hold_connections`."""
+        await self._table_writer.write(lambda table: table.set_held_addresses(absent, starting))
+
     async def pop_contacted_addresses(self) -> frozenset[str]:
         """Return the addresses that were contacted; see `NodeNetwork.pop_contacted_addresses`."""
         return await self._table_writer.take_addresses_with_new_connections()

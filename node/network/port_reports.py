@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from dray.clock import Clock, sleep_in_step
+from dray.cluster.port_ranges import expand_short_ranges
 from dray.cluster.port_reports import PortQuery, PortReport, ServicePorts
 from dray.daemon.tasks import wait_for_first
 from dray.errors import AlreadyExists
@@ -52,8 +53,8 @@ class PortReporter:
             AlreadyExists: Another program holds one.
         """
         busy = {
-            PortClaim(port.protocol.name.lower(), port.listens_on, port.published)
-            for port in query.ports
+            PortClaim(port.protocol.name.lower(), port.listens_on, port.published, port.count)
+            for port in expand_short_ranges(query.ports)
             if port.protocol in (PortProtocol.TCP, PortProtocol.UDP)
         }
         busy -= set(await asyncio.to_thread(self._claims.list_not_busy, busy))

@@ -10,6 +10,7 @@ from pathlib import Path
 
 from dray.clock import Clock
 from dray.cluster.ipv6 import map_to_ipv6
+from dray.cluster.port_ranges import expand_short_ranges
 from dray.errors import DrayError
 from dray.model import (
     ProjectParts,
@@ -245,9 +246,7 @@ class HostPortAllocator:
             ports: Its ports; those in ingress mode are ignored.
         """
         claimed_ports: list[NodePort] = []
-        for port in ports:
-            if port.mode is not PublishMode.HOST:
-                continue
+        for port in expand_short_ranges(port for port in ports if port.mode is PublishMode.HOST):
             result = self._claim_port(port, _claim_owner_name(service))
             if isinstance(result, AttachRefused):
                 self.release_unused_ports(service, tasks)
@@ -261,7 +260,7 @@ class HostPortAllocator:
             what = f"{port.protocol.name} ports"
             return AttachRefused(f"{what} cannot be published: port {port.target} of the service")
         if port.published and not port.published_end:
-            claim = PortClaim(protocol, port.host_ip, port.published)
+            claim = PortClaim(protocol, port.host_ip, port.published, port.count)
             problem = self._port_claims.claim_port(claim, owner, takes_over=port.takes_over)
             number: int | None = None if problem else port.published
         else:
@@ -270,13 +269,13 @@ class HostPortAllocator:
             problem = f"no port of {port.published}-{port.published_end}/{protocol} is free"
         if number is None:
             return AttachRefused(f"{problem}: publish another one, or free it", retryable=True)
-        return NodePort(protocol, port.host_ip, number, port.target)
+        return NodePort(protocol, port.host_ip, number, port.target, port.count)
 
     def reclaim_ports(self, task: AttachedTask) -> None:
         """Reclaim a running task's ports after a restart; they stay published if that fails."""
         for port in task.host_ports:
             self._port_claims.claim_port(
-                PortClaim(port.protocol, port.host_ip, port.published_port),
+                PortClaim(port.protocol, port.host_ip, port.published_port, port.count),
                 _claim_owner_name(task.service),
             )
 
@@ -287,7 +286,7 @@ class HostPortAllocator:
         self._port_claims.release_all_except(
             _claim_owner_name(service),
             [
-                PortClaim(port.protocol, port.host_ip, port.published_port)
+                PortClaim(port.protocol, port.host_ip, port.published_port, port.count)
                 for task in tasks.values()
                 if task.service == service
                 for port in task.host_ports

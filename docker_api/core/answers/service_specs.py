@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, TypeAlias
 
+from dray.cluster.port_ranges import expand_ports
 from dray.docker_api.core.answers.containers import CONTAINER_FIELD_GETTERS
 from dray.docker_api.core.names import (
     IMAGE_LABEL,
@@ -165,8 +166,8 @@ def _update_config_to_json(spec: ServiceSpec, policy: UpdatePolicy) -> Json | No
 
 def ports_to_json(ports: Iterable[PublishedPort]) -> list[Json]:
     """Return published ports; the API has no host address, so those differing in it are merged."""
-    entries: list[Json] = []
-    for port in ports:
+    entries: dict[object, Json] = {}
+    for port in expand_ports(ports):
         entry = _drop_empty(
             {
                 "Name": port.name,
@@ -176,9 +177,8 @@ def ports_to_json(ports: Iterable[PublishedPort]) -> list[Json]:
                 "PublishMode": port.mode.name.lower(),
             }
         )
-        if entry not in entries:
-            entries.append(entry)
-    return entries
+        entries[tuple(entry.items())] = entry
+    return list(entries.values())
 
 
 def _endpoint_spec_to_json(spec: ServiceSpec, _: ProjectResources) -> Json:

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.cluster.port_ranges import expand_ports
 from dray.docker_api.core.answers.cluster_objects import build_task_network_json
 from dray.docker_api.core.answers.service_specs import service_spec_to_json
 from dray.docker_api.core.entries import Entry
@@ -240,8 +241,9 @@ def _port_status_to_json(state: str, context: TaskRevisionContext) -> Json:
             "PublishedPort": port.published,
             "PublishMode": "host",
         }
-        for port in context.task_revision.spec.ports
-        if port.mode is PublishMode.HOST
+        for port in expand_ports(
+            port for port in context.task_revision.spec.ports if port.mode is PublishMode.HOST
+        )
     ]
     return {"Ports": ports} if ports and state == "running" else {}
 

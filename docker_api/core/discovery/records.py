@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Final, TypeAlias
 
+from dray.cluster.port_ranges import expand_short_ranges
 from dray.docker_api.core.names import ProjectResources, add_stack_label
 from dray.model import GLOBAL_KINDS, AttemptState, Health, NetworkMode, ServiceSpec
 from dray.node.agent.core.container_request import format_attempt_container_name
@@ -190,7 +191,7 @@ def _build_ports(spec: ServiceSpec, image: ImageConfig) -> dict[str, list[dict[s
         if match := _PORT_RANGE.fullmatch(text):
             numbers = range(int(match[1]), min(int(match[2] or match[1]), 65_535) + 1)
             ports |= {f"{n}/{match[3] or 'tcp'}": [] for n in numbers[:_PORTS_PER_RANGE_MAX]}
-    for port in spec.ports:
+    for port in expand_short_ranges(spec.ports):
         bindings = ports.setdefault(f"{port.target}/{port.protocol.name.lower()}", [])
         if port.published:
             address = port.host_ip or "0.0.0.0"  # noqa: S104 - reported, not bound

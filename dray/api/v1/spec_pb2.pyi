@@ -2801,6 +2801,7 @@ class PublishedPort(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     APP_PROTOCOL_FIELD_NUMBER: _builtins.int
     TAKES_OVER_FIELD_NUMBER: _builtins.int
+    TARGET_END_FIELD_NUMBER: _builtins.int
     target: _builtins.int
     """Port in the container, 1 to 65535."""
     published: _builtins.int
@@ -2821,6 +2822,10 @@ class PublishedPort(_message.Message):
     """New connections come here also while another program of the node has the port, as when a
     service moves from there. Only where all nodes have `wire_minor` 5.
     """
+    target_end: _builtins.int
+    """Last container port of a range, which is published one to one from `published` on; 0: one port.
+    Only in services with more than 256 ports. Nodes before `wire_minor` 16 get no such tasks.
+    """
     def __init__(
         self,
         *,
@@ -2833,10 +2838,11 @@ class PublishedPort(_message.Message):
         name: _builtins.str = ...,
         app_protocol: _builtins.str = ...,
         takes_over: _builtins.bool = ...,
+        target_end: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_protocol", b"app_protocol", "host_ip", b"host_ip", "mode", b"mode", "name", b"name", "protocol", b"protocol", "published", b"published", "published_end", b"published_end", "takes_over", b"takes_over", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_protocol", b"app_protocol", "host_ip", b"host_ip", "mode", b"mode", "name", b"name", "protocol", b"protocol", "published", b"published", "published_end", b"published_end", "takes_over", b"takes_over", "target", b"target", "target_end", b"target_end"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -19,7 +19,7 @@ from dray.compose.parse.tree import MarkedDict, MarkedList, ProblemCollector, wi
 from dray.compose.session import LoadSession
 from dray.compose.types import KeyPath
 
-SERVICE_PORTS_MAX: Final = 10_000  # ports of one service, with its ranges written out
+SERVICE_PORTS_MAX: Final = 50_000  # ports of one service, with its ranges written out
 _BUDGET_VALUES_PER_PORT: Final = (
     3  # values that a port of a range counts as: 65,535 ports fit a project
 )

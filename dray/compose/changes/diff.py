@@ -507,11 +507,12 @@ def _format_route(route: IngressRoute) -> str:
 def _format_port(port: PublishedPort) -> str:
     """Return a port as a file has it in one line: "127.0.0.1:8080:80/udp"."""
     published = str(port.published or "")
-    if port.published_end:
-        published += f"-{port.published_end}"
+    if port.published_end or port.target_end:
+        published += f"-{port.last_published}"
+    target = f"{port.target}-{port.target_end}" if port.target_end else str(port.target)
     protocol = "" if port.protocol is PortProtocol.TCP else f"/{_format_value(port.protocol)}"
     mode = "" if port.mode is PublishMode.INGRESS else ", mode: host"
-    steps = (port.host_ip, published, str(port.target))
+    steps = (port.host_ip, published, target)
     return ":".join(step for step in steps if step) + protocol + mode
 
 

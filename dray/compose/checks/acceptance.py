@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import urlsplit
 
 from dray.addresses import static_address_problem
+from dray.cluster.port_ranges import expand_ports
 from dray.compose.checks.engine import engine_problems, stop_first_reason
 from dray.compose.checks.exposure import (
     PortListeners,
@@ -25,6 +26,7 @@ from dray.compose.checks.exposure import (
     find_sharing_problems,
     route_problem,
 )
+from dray.compose.checks.network_limits import find_network_limit_problems
 from dray.compose.checks.placeholders import find_placeholder_errors
 from dray.compose.schema.support import find_unapplied_keys
 from dray.compose.schema.xdray_keys import X_DRAY_KEY, suggest_alternative
@@ -160,7 +162,8 @@ def find_contradictions(
     for path, (message, hint) in find_placeholder_errors(project):
         yield ValidationProblem(path, message, hint)
     yield from (ValidationProblem(*problem) for problem in find_sharing_problems(project))
-    yield from _check_published_ports(project)
+    exceeded = [ValidationProblem(*problem) for problem in find_network_limit_problems(project)]
+    yield from exceeded or _check_published_ports(project)
     yield from _check_routes(project)
     yield from _check_static_addresses(project)
     local = {volume.key for volume in project.volumes if is_node_local_volume(volume)}
@@ -216,8 +219,10 @@ def _check_published_ports(project: ProjectSpec) -> Iterator[ValidationProblem]:
     # different nodes, so such a port conflicts only within its service and with ingress mode.
     taken: defaultdict[tuple[int, str, str | PublishMode | None], PortListeners[str]]
     taken = defaultdict(PortListeners)
+    firsts = {port.published for service in project.services for port in service.ports}
     for service in project.services:
-        for index, port in enumerate(service.ports):
+        entries = enumerate(service.ports)
+        for index, port in ((n, p) for n, entry in entries for p in expand_ports([entry], firsts)):
             path = ("services", service.name, "ports", index)
             yield from _check_port_is_publishable(path, port, service)
             if not port.published or port.published_end:

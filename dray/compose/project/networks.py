@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dray.cluster.port_ranges import normalize_ports
 from dray.compose.project.extensions.xdray import convert_shared_with
 from dray.compose.project.reader import ConfigCursor
 from dray.model import (
@@ -98,7 +99,7 @@ def convert_ports(service: ConfigCursor) -> tuple[PublishedPort, ...]:
         service.child("ports").report_ignored(reason)
         return ()
     parsed = [_convert_port(item) for item in service.child("ports").items()]
-    return tuple(port for port in parsed if port is not None)
+    return normalize_ports(port for port in parsed if port is not None)
 
 
 def _convert_port(cursor: ConfigCursor) -> PublishedPort | None:

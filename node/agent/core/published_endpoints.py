@@ -18,7 +18,6 @@ from dray.model import (
     Health,
     NetworkMode,
     ProjectParts,
-    PublishMode,
     ServiceFacts,
     ServiceKey,
     ServiceRevision,
@@ -30,6 +29,7 @@ from dray.names import TaskId, job_of_run
 from dray.node.agent.core.assignment import AssignedTasks
 from dray.node.agent.core.container_request import AttemptSpec
 from dray.node.agent.core.task import TaskState
+from dray.node.core.gossiped_ports import pack_ports
 from dray.node.core.member_marks import is_member, make_member_alias, make_placeholder
 from dray.node.dns.core.hostnames import (
     HOSTNAME_NETWORK,
@@ -43,6 +43,7 @@ from dray.templates.swarm import PlaceholderValues, expand_placeholders, has_pla
 
 _EXPOSE_PATTERN: Final = re.compile(r"(\d{1,5})(?:-(\d{1,5}))?(?:/(tcp|udp|sctp))?")
 _PORTS_PER_ENDPOINT_MAX: Final = 64  # ports of one endpoint that are published
+_PORT_MAX: Final = 65_535
 _SERVING_STATES: Final = (AttemptState.RUNNING, AttemptState.STOPPING)
 _UNKNOWN_NODE: Final = PlaceholderValues("", "")
 _HOSTNAME_CACHE_SIZE: Final = 1_024  # more than a node has tasks
@@ -110,7 +111,7 @@ def build_service_facts(
         service: ServiceFacts(
             entry.service_revision,
             vip=_find_service_vip(assigned.get_project_parts(service.project), service.service),
-            published=tuple(port for port in entry.ports if port.mode is PublishMode.INGRESS),
+            published=pack_ports(entry.ports),
             affinity=entry.client_ip_affinity,
             endpoints=tuple(
                 sorted(endpoints[service], key=lambda endpoint: (endpoint.slot, endpoint.task_id))
@@ -344,6 +345,7 @@ def _list_endpoint_ports(entry: TaskSpecEntry) -> tuple[EndpointPort, ...]:
         if match is None:
             continue
         first, last, protocol = int(match[1]), int(match[2] or match[1]), match[3] or "tcp"
-        for number in range(first, min(last, first + _PORTS_PER_ENDPOINT_MAX) + 1):
+        for number in range(first, min(last, first + _PORTS_PER_ENDPOINT_MAX, _PORT_MAX) + 1):
             ports.setdefault((number, protocol), EndpointPort(number, protocol))
-    return tuple(ports[key] for key in sorted(ports)[:_PORTS_PER_ENDPOINT_MAX])
+    named_first = sorted(ports, key=lambda key: (not ports[key].name, key))  # they have SRV records
+    return tuple(ports[key] for key in sorted(named_first[:_PORTS_PER_ENDPOINT_MAX]))

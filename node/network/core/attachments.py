@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -93,8 +93,11 @@ def serialize_attachments(attachments: Attachments) -> bytes:
             "networks": list(task.firewall_info.networks),
             "may_leave": task.firewall_info.allows_egress,
             "ports": [
-                [p.protocol, p.host_ip, p.published_port, p.target_port] for p in task.host_ports
+                [p.protocol, p.host_ip, p.published_port, p.target_port]
+                for p in task.host_ports
+                if p.count == 1
             ],
+            "ranges": [astuple(port) for port in task.host_ports if port.count > 1],
         }
         for task_id, task in attachments.tasks.items()
     }
@@ -154,5 +157,8 @@ def _parse_task(content: Mapping[str, Any]) -> AttachedTask:
             bool(content["may_leave"]),
             str(content.get("address6", "")),
         ),
-        tuple(NodePort(str(p), str(h), int(n), int(t)) for p, h, n, t in content["ports"]),
+        tuple(
+            NodePort(str(protocol), str(host_ip), *map(int, numbers))
+            for protocol, host_ip, *numbers in (*content["ports"], *content.get("ranges", ()))
+        ),
     )

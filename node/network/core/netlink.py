@@ -71,6 +71,7 @@ IPV4_BODY_HEADER: Final = bytes((2, 0, 0, 0))
 """How the body of each message begins."""
 
 _CTA_TUPLE_ORIG, _CTA_TUPLE_REPLY, _CTA_ID, _CTA_ZONE = 1, 2, 12, 18  # attributes of a connection
+_CTA_STATUS, _IPS_SEEN_REPLY, _IPS_NAT_MASK = 3, 0x02, 0x30  # another one, and its bits
 _CTA_TUPLE_IP, _CTA_TUPLE_PROTO = 1, 2  # of each of its directions
 _CTA_IP_V4_SRC: Final = 1  # of its addresses
 _CTA_PROTO_NUM, _CTA_PROTO_DST_PORT = 1, 3  # of its protocol
@@ -94,8 +95,19 @@ _DESTINATION_PORT_PATTERN: Final = re.compile(
 class ConntrackFilter:
     """Selects the connections from or answered by some addresses, and UDP flows to some ports."""
 
-    def __init__(self, addresses: Iterable[str] = (), udp_ports: Iterable[int] = ()) -> None:
-        """Take IPv4 addresses, and ports as clients name them."""
+    def __init__(
+        self,
+        addresses: Iterable[str] = (),
+        udp_ports: Iterable[int] = (),
+        *,
+        only_unanswered: bool = False,
+    ) -> None:
+        """Take IPv4 addresses, and ports as clients name them.
+
+        Args:
+            only_unanswered: Leave out the flows that got a reply or are translated.
+        """
+        self._excluded_status = _IPS_SEEN_REPLY | _IPS_NAT_MASK if only_unanswered else 0
         self._addresses = frozenset(ipaddress.IPv4Address(address).packed for address in addresses)
         self._udp_ports = frozenset(port.to_bytes(2, "big") for port in udp_ports)
 
@@ -125,6 +137,8 @@ class ConntrackFilter:
         )
 
     def _matches_flow(self, flow: dict[int, bytes]) -> bool:
+        if int.from_bytes(get_attribute_value(flow, _CTA_STATUS), "big") & self._excluded_status:
+            return False
         sources = {
             get_attribute_value(flow, direction, _CTA_TUPLE_IP, _CTA_IP_V4_SRC)
             for direction in (_CTA_TUPLE_ORIG, _CTA_TUPLE_REPLY)

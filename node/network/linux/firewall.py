@@ -32,6 +32,7 @@ from dray.node.network.core.table.ruleset import (
     CONNECTION_SEEN_SET,
     LISTS_NFT_VERSIONS,
     NFT_TABLE_NAME,
+    RANGES_CHAIN,
     conntrack_timeout_commands,
 )
 from dray.node.network.core.table.state import NftTableState
@@ -140,7 +141,9 @@ class Firewall:
             self._nft.run_transaction(rest)
             tables.mark_written()
         self._last_written_chains = {
-            name: rules for name, rules in self._list_chains().items() if name in BASE_CHAINS
+            name: rules
+            for name, rules in self._list_chains().items()
+            if name in BASE_CHAINS and name != RANGES_CHAIN
         }
 
     def update_table(self, tables: NftTableState) -> None:
@@ -177,6 +180,11 @@ class Firewall:
         Otherwise a client that was sending before goes on reaching the node itself.
         """
         delete_flows(ConntrackFilter(udp_ports=ports))
+
+    def delete_unanswered_udp_flows(self, ranges: Collection[range]) -> None:
+        """Do the same for long ranges, which also contain remote ports of the host's own flows."""
+        ports = (port for numbers in ranges for port in numbers)
+        delete_flows(ConntrackFilter(udp_ports=ports, only_unanswered=True))
 
     def _list_set(self, name: str) -> frozenset[str]:
         listing = self._nft.run_list_command(f"list set ip {NFT_TABLE_NAME} {name}")

@@ -3,6 +3,9 @@
 The nftables table takes a published port's packets before a program of the host that listens on
 it. A port that is taken already is therefore not published, and a program that starts later gets
 "address already in use". Ports on IPv6 addresses are only recorded here: their proxy binds them.
+
+Long ranges are only recorded too. Programs of the host keep their ports inside one, but a range of
+which they have half or more counts as taken.
 """
 
 from __future__ import annotations
@@ -15,26 +18,44 @@ import threading
 from collections import deque
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
-CLAIMS_MAX: Final = 4_096  # sockets, one a port
+from dray.cluster.port_ranges import SINGLE_PORTS_MAX
+
+CLAIMS_MAX: Final = SINGLE_PORTS_MAX
+_SERVER_STATES: Final = {"tcp": "0A", "udp": "07"}  # in /proc/net: listening; not connected
 _SOCKET_TYPES: Final = {"tcp": socket.SOCK_STREAM, "udp": socket.SOCK_DGRAM}
 _WILDCARD_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - a published port answers on every address
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class PortClaim:
-    """A port of the node: "tcp" or "udp", an address (empty: all) and the number."""
+    """A port or long range of the node: "tcp" or "udp", an address (empty: all), the first port."""
 
     protocol: str
     host_ip: str
     port_number: int
+    count: int = 1
+
+    @property
+    def numbers(self) -> range:
+        """All its ports."""
+        return range(self.port_number, self.port_number + self.count)
 
     def __str__(self) -> str:
         """Return the usual notation."""
         host = f"[{self.host_ip}]" if ":" in self.host_ip else self.host_ip
         where = f"{host}:{self.port_number}" if host else str(self.port_number)
-        return f"{where}/{self.protocol}"
+        last = f"-{self.numbers[-1]}" if self.count > 1 else ""
+        return f"{where}{last}/{self.protocol}"
+
+
+@dataclass(slots=True)
+class _RangeClaim:
+    owner: str
+    takes_over: bool
+    host_ports: set[int]  # those that programs of the host listen on
 
 
 class PortClaims:
@@ -43,6 +64,7 @@ class PortClaims:
     def __init__(self) -> None:
         # Without a socket while another program still has a port that was taken over, and for IPv6.
         self._sockets_and_owners: dict[PortClaim, tuple[socket.socket | None, str]] = {}
+        self._ranges: dict[PortClaim, _RangeClaim] = {}
         self._lock = threading.RLock()
         self._refused: deque[PortClaim] = deque(maxlen=CLAIMS_MAX)  # because they were in use
 
@@ -53,10 +75,50 @@ class PortClaims:
             takes_over: Claim it also while another program listens on it; it stays claimed.
         """
         with self._lock:
+            if claim.count > 1:
+                return self._claim_range(claim, owner, takes_over=takes_over)
             if held := self._sockets_and_owners.get(claim):
                 other = held[1]
                 return "" if other == owner else f"port {claim} is published by {other} already"
             return self._bind_and_record(claim, owner, takes_over=takes_over)
+
+    def _claim_range(self, claim: PortClaim, owner: str, *, takes_over: bool) -> str:
+        for other, held in self._ranges.items():
+            if held.owner != owner and _do_overlap(claim, other):
+                return f"port {claim} is published by {held.owner} already"
+        if claim in self._ranges:
+            self._ranges[claim].takes_over = takes_over
+            return ""
+        if not _find_free_port(claim.protocol, claim.host_ip):
+            return f"this node does not have the address {claim.host_ip}"
+        host_ports = self._find_host_ports(claim)
+        if _is_mostly_taken(claim, host_ports) and not takes_over:
+            self._refused.append(claim)
+            return f"port {claim} is used by another program on the host"
+        self._ranges[claim] = _RangeClaim(owner, takes_over, host_ports)
+        return ""
+
+    def _find_host_ports(self, claim: PortClaim) -> set[int]:
+        own = {
+            own.port_number for own in self._sockets_and_owners if own.protocol == claim.protocol
+        }
+        return {port for port in _read_server_ports(claim.protocol) - own if port in claim.numbers}
+
+    def scan_host_ports(self) -> None:
+        """Update the result of `list_host_ports`."""
+        with self._lock:
+            for claim, held in self._ranges.items():
+                held.host_ports = self._find_host_ports(claim)
+
+    def list_host_ports(self) -> list[tuple[str, int]]:
+        """Return the protocol and number of each port that the host keeps inside a long range."""
+        with self._lock:
+            return [
+                (claim.protocol, number)
+                for claim, held in self._ranges.items()
+                if not held.takes_over
+                for number in held.host_ports
+            ]
 
     def bind_freed_ports(self) -> None:
         """Bind ports that were taken over and that the other program has given up."""
@@ -75,21 +137,27 @@ class PortClaims:
 
     def _is_used_by_another_program(self, claim: PortClaim) -> bool:
         with self._lock:
-            if any(_do_overlap(claim, own) for own in self._sockets_and_owners):
+            if claim.count > 1:
+                return _is_mostly_taken(claim, self._find_host_ports(claim))
+            if claim in self._sockets_and_owners:
                 return False
             try:
                 _bind_port(claim).close()
             except OSError as error:
-                return error.errno == errno.EADDRINUSE
+                is_own = any(_do_overlap(claim, own) for own in self._sockets_and_owners)
+                return error.errno == errno.EADDRINUSE and not is_own
             return False
 
     def get_owner(self, claim: PortClaim) -> str:
         """Return the owner of a claimed port; empty: it is not claimed."""
         with self._lock:
+            if claim.count > 1:
+                ranges = self._ranges.items()
+                return next((held.owner for other, held in ranges if _do_overlap(claim, other)), "")
             return self._sockets_and_owners[claim][1] if claim in self._sockets_and_owners else ""
 
     def list_owners(self) -> dict[PortClaim, str]:
-        """Return the owner of every claimed port, except those that another program still has."""
+        """Return the owner of every single port, except those that another program still has."""
         with self._lock:
             return {
                 claim: owner
@@ -131,6 +199,11 @@ class PortClaims:
         """Release an owner's other claims."""
         kept = set(claims)
         with self._lock:
+            self._ranges = {
+                claim: held
+                for claim, held in self._ranges.items()
+                if held.owner != owner or claim in kept
+            }
             for claim, (bound_socket, holder) in list(self._sockets_and_owners.items()):
                 if holder == owner and claim not in kept:
                     if bound_socket is not None:
@@ -144,10 +217,26 @@ class PortClaims:
                 if bound_socket is not None:
                     bound_socket.close()
             self._sockets_and_owners.clear()
+            self._ranges.clear()
+
+
+def _is_mostly_taken(claim: PortClaim, host_ports: Collection[int]) -> bool:
+    return 2 * len(host_ports) >= claim.count
+
+
+def _read_server_ports(protocol: str) -> set[int]:
+    """Return the ports on which the host's programs accept new clients, on any address."""
+    ports: set[int] = set()
+    for name in (protocol, f"{protocol}6"):
+        with contextlib.suppress(FileNotFoundError):  # a kernel without IPv6
+            rows = map(str.split, Path("/proc/thread-self/net", name).read_text().splitlines()[1:])
+            ports.update(int(row[1][-4:], 16) for row in rows if row[3] == _SERVER_STATES[protocol])
+    return ports
 
 
 def _do_overlap(one: PortClaim, other: PortClaim) -> bool:
-    if (one.port_number, one.protocol) != (other.port_number, other.protocol):
+    is_near = -one.count < one.port_number - other.port_number < other.count
+    if not is_near or one.protocol != other.protocol:
         return False
     addresses = {one.host_ip or _WILDCARD_ADDRESS, other.host_ip or _WILDCARD_ADDRESS}
     return len(addresses) == 1 or _WILDCARD_ADDRESS in addresses

@@ -131,7 +131,7 @@ def apply_project(
     checked = _without_stored_network_options(wanted.spec, requested_networks)
     check_project(checked, before)
     check_encrypted_networks(snapshot.cluster, checked.networks)
-    check_replica_capacity(snapshot, project, wanted.spec.services)
+    check_replica_capacity(snapshot, project, wanted.spec.services, wanted.spec.networks)
     _refuse_if_being_removed(record)
     services = tuple(services_with_current_replicas(with_image_pins(wanted.spec, before), before))
     spec = resolve_volume_names(snapshot, dataclasses.replace(wanted.spec, services=services))
@@ -615,7 +615,7 @@ def scale_services(
         _check_scalable(old, wanted)
         check_autoscale_bounds(old, wanted)
         spec = old.scaled(wanted)
-        check_replica_capacity(snapshot, project, [spec])
+        check_replica_capacity(snapshot, project, [spec], snapshot.projects[project].spec.networks)
         if spec == old:
             edits[name] = ServiceEdit(ChangeKind.UNCHANGED)
         else:

@@ -332,10 +332,10 @@ def host_port_capacity(placement_state: PlacementState, request: TaskRequest) ->
     for use in request.required_host_ports:
         free_ports = np.full(len(capacity), use.last - use.first + 1, dtype=np.int64)
         for other in placement_state.host_port_counts.all_keys():
-            if _do_ports_overlap(use, other):
+            if taken := _count_taken(use, other):
                 for row, count in placement_state.host_port_counts[other].items():
-                    free_ports[row] -= count
-        ports_per_task = sum(_do_ports_overlap(use, other) for other in request.required_host_ports)
+                    free_ports[row] -= count * taken
+        ports_per_task = sum(_count_taken(use, other) for other in request.required_host_ports)
         np.minimum(capacity, np.maximum(free_ports, 0) // ports_per_task, out=capacity)
     return capacity
 
@@ -343,12 +343,14 @@ def host_port_capacity(placement_state: PlacementState, request: TaskRequest) ->
 def host_ports_fit_on_one_node(uses: Sequence[HostPortRange]) -> bool:
     """Return whether one node has enough ports for all of these at once."""
     return all(
-        sum(_do_ports_overlap(use, other) for other in uses) <= use.last - use.first + 1
-        for use in uses
+        sum(_count_taken(use, other) for other in uses) <= use.last - use.first + 1 for use in uses
     )
 
 
-def _do_ports_overlap(use: HostPortRange, other: HostPortRange) -> bool:
+def _count_taken(use: HostPortRange, other: HostPortRange) -> int:
+    """Return how many ports of `use` a task with `other` may take."""
     is_same_address = not use.host_ip or not other.host_ip or use.host_ip == other.host_ip
-    is_near = use.first <= other.last and other.first <= use.last
-    return use.protocol == other.protocol and is_same_address and is_near
+    common = min(use.last, other.last) - max(use.first, other.first) + 1
+    if common <= 0 or use.protocol != other.protocol or not is_same_address:
+        return 0
+    return common if other.uses_all else 1

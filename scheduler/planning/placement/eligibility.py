@@ -76,6 +76,8 @@ def is_eligible(
     """
     if spec.task.container.placeholders and not (has_task or info.knows_placeholders):
         return False
+    if not (has_task or info.knows_port_ranges) and any(port.target_end for port in spec.ports):
+        return False
     if spec.dray.singleton and not (has_task or info.guards_singletons):
         return False
     return not ineligibility_reason(spec, record, info, has_task=has_task)

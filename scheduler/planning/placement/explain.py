@@ -289,6 +289,8 @@ def _describe_failed_condition(
             lacks = "run singletons" if group.spec.dray.singleton else "expand {{…}} placeholders"
             if group.spec.dray.run is not None and group.spec.dray.run.is_attached:
                 lacks = "attach to a run"
+            if any(port.target_end for port in group.spec.ports):
+                lacks = "publish so many ports"
             return f"it runs an older release, which cannot {lacks}; upgrade dray there"
         case RefusalReason.PINNED_ELSEWHERE if group.spec.mode.kind in GLOBAL_KINDS:
             return "this task of a global service belongs to another node"

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, overload
 
+from dray.cluster.port_ranges import merge_ports
 from dray.model import (
     Availability,
     GpuRequest,
@@ -99,6 +100,7 @@ class PlacementNode:
         supports_placeholders: It fills in placeholders of tasks.
         supports_singletons: It stops singletons before their lease expires.
         supports_attach: It waits for the client of an attached run.
+        supports_port_ranges: It publishes all ports of a range.
         availability: Whether an operator has paused or drained it; only for explanations.
         not_ready_reason: What else keeps new tasks away, such as "it is down"; only for
             explanations.
@@ -121,6 +123,7 @@ class PlacementNode:
     availability: Availability = Availability.ACTIVE
     not_ready_reason: str = ""
     host_load: HostLoad = NO_HOST_LOAD
+    supports_port_ranges: bool = True
 
     @property
     def spare_memory_bytes(self) -> int:
@@ -221,12 +224,13 @@ class PlacementRules:
 
 
 class HostPortRange(NamedTuple):
-    """A port of a node, or a range of which one port is used, on one address (empty: all)."""
+    """A port of a node, or a range of which one port or all are used; an empty address: all."""
 
     protocol: int
     first: int
     last: int
     host_ip: str
+    uses_all: bool = False
 
 
 class TaskKind(NamedTuple):
@@ -275,9 +279,10 @@ def host_ports(spec: ServiceSpec) -> list[HostPortRange]:
         HostPortRange(
             port.protocol.value,
             port.published,
-            port.published_end or port.published,
+            port.last_published,
             port.listens_on,
+            uses_all=bool(port.target_end),
         )
-        for port in spec.ports
+        for port in merge_ports(spec.ports)
         if port.mode is PublishMode.HOST and port.published
     ]

@@ -309,6 +309,7 @@ def _build_placement_node(
         supports_placeholders=info is None or info.knows_placeholders,
         supports_singletons=info is None or info.guards_singletons,
         supports_attach=info is None or info.knows_attach,
+        supports_port_ranges=info is None or info.knows_port_ranges,
         availability=inputs.record.availability,
         not_ready_reason=inputs.not_ready_reason,
         host_load=inputs.host_load,

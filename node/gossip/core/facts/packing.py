@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import functools
 import struct
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dray.model import (
@@ -49,7 +49,7 @@ from dray.node.gossip.core.wire.binary import (
     unpack_ip_address,
 )
 
-FACT_VALUE_BYTES_MAX: Final = 16_384  # bytes; half of what a node may publish in all
+FACT_VALUE_BYTES_MAX: Final = 16_384  # older releases receive no more
 ENDPOINTS_PER_FACT_MAX: Final = 508  # tasks of a node
 PUBLISHED_PORTS_MAX: Final = 256
 PORTS_MAX: Final = 64
@@ -111,7 +111,8 @@ def encode_service_facts(facts: ServiceFacts) -> bytes | MalformedData:
     """Return the value of the fact of one service on this node.
 
     The order of endpoints does not matter: equal sets give equal bytes. More than the limits allow,
-    or ids or addresses that are not in their canonical text form, give a `MalformedData`.
+    or ids or addresses that are not in their canonical text form, give a `MalformedData`. IPv6
+    addresses are left out if only the rest fits; clients then use IPv4.
     """
     groups: dict[_EndpointGroupKey, list[Endpoint]] = {}
     for endpoint in facts.endpoints:
@@ -152,6 +153,9 @@ def encode_service_facts(facts: ServiceFacts) -> bytes | MalformedData:
     if len(facts.endpoints) > ENDPOINTS_PER_FACT_MAX:
         return MalformedData(f"more than {ENDPOINTS_PER_FACT_MAX} endpoints")
     value = writer.to_bytes()
+    if len(value) > FACT_VALUE_BYTES_MAX and any(endpoint.address6 for endpoint in facts.endpoints):
+        endpoints = tuple(replace(endpoint, address6="") for endpoint in facts.endpoints)
+        return encode_service_facts(replace(facts, endpoints=endpoints))
     if len(value) > FACT_VALUE_BYTES_MAX:
         return MalformedData(f"{len(value)} bytes where the limit is {FACT_VALUE_BYTES_MAX}")
     return value

@@ -15,8 +15,10 @@ from typing import Final
 from dray.model import FactView, Member, MemberState
 from dray.names import NodeId
 from dray.node.network.core.table.load_balancing import Frontend, build_dnat_entries
+from dray.node.network.core.table.ranges import RANGE_RULES, parse_range_chain
 from dray.node.network.core.table.ruleset import (
     DNAT_MAP_FAMILIES,
+    HOST_PORTS_SET,
     STATIC_ADDRESSES_SET,
     backend_map_name,
 )
@@ -109,10 +111,13 @@ class PreviousTable:
         self._membership_entries = {
             NftEntry(name, key): ""
             for name, elements in sets.items()
-            if name in ("known", STATIC_ADDRESSES_SET) or name.startswith("net_")
+            if name in ("known", STATIC_ADDRESSES_SET, HOST_PORTS_SET) or name.startswith("net_")
             for key in elements
         }
-        self._backend_lists: dict[NftEntry, _BackendList] = {}
+        self._backend_lists = {
+            NftEntry(RANGE_RULES, match): _BackendList(tuple(backends), is_sticky)
+            for (match, is_sticky), backends in parse_range_chain(listing).items()
+        }
         lists = {
             f"goto {name}": [
                 f"{address} . {port}" if address and port else address

@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from dray.cluster.port_ranges import expand_short_ranges
 from dray.model import (
     EndpointView,
     MemberState,
@@ -23,6 +24,7 @@ from dray.model import (
     PublishMode,
     ServiceFacts,
 )
+from dray.node.core.gossiped_ports import unpack_ports
 from dray.node.core.member_marks import is_member, restore_address
 from dray.node.core.usable_endpoints import (
     EndpointStatus,
@@ -33,6 +35,12 @@ from dray.node.core.usable_endpoints import (
     select_endpoints,
 )
 from dray.node.network.core.ipam import derive_proxy_target
+from dray.node.network.core.table.ranges import (
+    RANGE_FAMILY,
+    RANGE_RULES,
+    format_backends,
+    format_range_match,
+)
 from dray.node.network.core.table.ruleset import (
     AFFINITY_BUCKETS,
     SET_MEMBERS_SET,
@@ -64,19 +72,21 @@ class NodePort:
     Attributes:
         protocol: "tcp" or "udp".
         host_ip: Address of the node; empty: all.
+        count: Above 1, it is a long range that begins with this port.
     """
 
     protocol: str
     host_ip: str
     published_port: int
     target_port: int
+    count: int = 1
 
 
 class Frontend(NamedTuple):
     """An address or a port that is balanced.
 
     Attributes:
-        family: See `DNAT_MAP_FAMILIES`.
+        family: One of `DNAT_MAP_FAMILIES`, or `RANGE_FAMILY`.
         key: In that family's maps.
         target_port: The containers' port; None: the packet's own.
         may_have_list: Whether it gets a list once it has many places.
@@ -307,8 +317,8 @@ def _rendezvous_score(address: str, bucket: int) -> bytes:
 def ingress_mode_ports(facts: ServiceFacts, *, has_ipv6: bool = False) -> tuple[NodePort, ...]:
     """Return the ports of a service in ingress mode, which every node publishes."""
     return tuple(
-        NodePort(protocol, port.host_ip, port.published, port.target)
-        for port in facts.published
+        NodePort(protocol, port.host_ip, port.published, port.target, port.count)
+        for port in expand_short_ranges(unpack_ports(facts.published))
         if port.mode is PublishMode.INGRESS and port.published
         if has_ipv6 or ":" not in port.host_ip
         if (protocol := NFT_PROTOCOL_NAMES.get(port.protocol)) is not None
@@ -318,7 +328,12 @@ def ingress_mode_ports(facts: ServiceFacts, *, has_ipv6: bool = False) -> tuple[
 def _to_frontend(port: NodePort) -> Frontend:
     host_ip = derive_proxy_target(port.host_ip) if ":" in port.host_ip else port.host_ip
     key = f"{port.protocol} . {port.published_port}"
-    if host_ip and host_ip != "0.0.0.0":  # noqa: S104 - compared, not bound
+    host_ip = "" if host_ip == "0.0.0.0" else host_ip  # noqa: S104 - compared, not bound
+    if port.count > 1:
+        last = port.published_port + port.count - 1
+        match = format_range_match(port.protocol, host_ip, port.published_port, last)
+        return Frontend(RANGE_FAMILY, match, port.target_port)
+    if host_ip:
         return Frontend("at", f"{host_ip} . {key}", port.target_port)
     return Frontend("pub", key, port.target_port)
 
@@ -329,6 +344,10 @@ def build_dnat_entries(
     """Return the entries that balance a frontend over addresses."""
     if not addresses:
         return {}
+    if frontend.family == RANGE_FAMILY:
+        return {
+            NftEntry(RANGE_RULES, frontend.key): format_backends(addresses, is_sticky=is_sticky)
+        }
     entries = build_picker_entries(frontend, len(addresses), is_sticky=is_sticky)
     entries.update(
         build_place_entry(frontend, len(addresses), place, address, is_sticky=is_sticky)

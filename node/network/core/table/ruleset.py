@@ -40,10 +40,13 @@ TUNNEL_NAME: Final = "dray-vx"
 STATIC_ADDRESSES_SET: Final = "statics"  # the set of services' addresses from Compose files
 SET_MEMBERS_SET: Final = "members"  # this node's containers that are members of a set
 CONNECTION_SEEN_SET: Final = "arrived"
+HOST_PORTS_SET: Final = "host_ports"  # ports in long ranges that the host's programs listen on
+RANGES_CHAIN: Final = "ranges"  # see `ranges.py`; the only one of `BASE_CHAINS` whose rules change
 BASE_CHAINS: Final = frozenset(
     {
         "balance", "deny", "forward", "inbound", "input", "out", "outbound", "output", "post",
         "pre", "raw", "raw_inside", "raw_lo", "raw_out", "raw_tunnel", "refuse", "sleeping",
+        RANGES_CHAIN,
     }
 )  # fmt: skip
 BACKENDS_MAX: Final = 10_000  # balanced endpoints of one service
@@ -55,7 +58,7 @@ LISTS_NFT_VERSIONS: Final = ((1, 0, 6), (1, 1, 3))
 LIST_PREFIX: Final = "list_"
 AFFINITY_BUCKETS: Final = 64  # buckets of clients of a service with session affinity
 # The same on all nodes, so that they pick the same endpoint.
-_AFFINITY_HASH_SEED: Final = 0x64726179
+AFFINITY_HASH_SEED: Final = 0x64726179
 
 # By family: type of the key, the packet's key, type of the value, a match that must come first.
 DNAT_MAP_FAMILIES: Final = {
@@ -153,6 +156,8 @@ def _set_declarations() -> list[str]:
         "set watched { type ipv4_addr; }",
         "set held { type ipv4_addr; }",
         f"set {CONNECTION_SEEN_SET} {{ type ipv4_addr; size 65535; flags dynamic; }}",
+        "set starting { type ipv4_addr; }",  # see `node/agent/connection_holder.py`
+        f"set {HOST_PORTS_SET} {{ type inet_proto . inet_service; }}",
         "set sources { type ipv4_addr . ether_addr; }",
         "set selves { type ipv4_addr . ipv4_addr; }",
         "map locals { type ipv4_addr : verdict; }",
@@ -271,9 +276,12 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         f"fib daddr type local ip daddr != {layout.gateway} "
         "ip daddr . meta l4proto . th dport vmap @ats",
         f"fib daddr type local ip daddr != {layout.gateway} meta l4proto . th dport vmap @pubs",
+        f"fib daddr type local ip daddr != {layout.gateway} jump {RANGES_CHAIN}",
     ]
     devices = f'{{ "{BRIDGE_NAME}", "{TUNNEL_NAME}" }}'
     return [
+        f"chain {RANGES_CHAIN} {{",
+        "}",
         "chain balance {",
         "ip daddr vmap @vips",
         "}",
@@ -292,6 +300,8 @@ def _nat_chains(layout: AddressLayout) -> list[str]:
         "type filter hook prerouting priority -90; policy accept;",
         f"ct state new ip daddr @watched add @{CONNECTION_SEEN_SET} {{ ip daddr }}",
         "ct state new ip daddr @held drop",
+        # The reset with which a closed port refuses a SYN has the sequence number 0 (RFC 9293).
+        "tcp sequence 0 tcp flags & rst == rst ip saddr @starting drop",
         "}",
         "chain out {",
         "type nat hook output priority -105; policy accept;",
@@ -392,7 +402,7 @@ def picker_chain_commands(family: str, places: int, *, is_sticky: bool) -> list[
     """Return the commands that add the chain that picks one of `places` backends."""
     name = picker_chain_name(family, places, is_sticky=is_sticky)
     index = (
-        f"jhash ip saddr mod {places} seed {_AFFINITY_HASH_SEED:#x}"
+        f"jhash ip saddr mod {places} seed {AFFINITY_HASH_SEED:#x}"
         if is_sticky
         else f"numgen random mod {places}"
     )

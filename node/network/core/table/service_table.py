@@ -18,6 +18,7 @@ from dray.node.core.usable_endpoints import EndpointStatus, classify_endpoint, s
 from dray.node.network.core.table.load_balancing import (
     NodePort,
     addresses_to_keep_in_conntrack,
+    build_dnat_entries,
     build_network_membership_entries,
     build_picker_entries,
     build_place_entry,
@@ -26,6 +27,7 @@ from dray.node.network.core.table.load_balancing import (
     list_frontends,
     reassign_affinity_buckets,
 )
+from dray.node.network.core.table.ranges import RANGE_FAMILY
 from dray.node.network.core.table.ruleset import SHARED_PLACES_MAX, AddressLayout
 from dray.node.network.core.table.state import NftChanges, NftEntries, NftEntry
 
@@ -167,6 +169,9 @@ class ServiceTable:
         changes: dict[NftEntry, str | None] = {}
         count, is_sticky = len(targets), facts.affinity
         for frontend in list_frontends(facts, ports, has_lists=layout.has_lists):
+            if frontend.family == RANGE_FAMILY:
+                changes.update(build_dnat_entries(frontend, targets, is_sticky=is_sticky))
+                continue
             changes.update(build_picker_entries(frontend, count, is_sticky=is_sticky))
             for place in (*moved, *range(count, old_count)):
                 address = targets[place] if place < count else ""

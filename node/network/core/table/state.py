@@ -17,6 +17,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Set
 from typing import Final, NamedTuple
 
+from dray.node.network.core.table.ranges import RANGE_RULES, render_range_chain
 from dray.node.network.core.table.ruleset import (
     DNAT_MAP_FAMILIES,
     LIST_PREFIX,
@@ -89,6 +90,7 @@ class NftTableState:
         self._entries_by_owner: dict[str, dict[NftEntry, str]] = {}
         self._listed_members: dict[str, set[str]] = {}  # of the sets that were asked for
         self._network_sets_by_chain: dict[str, tuple[str, ...]] = {}
+        self._range_entries: set[NftEntry] = set()
         self._multi_owner_entries: set[NftEntry] = set()  # wanted by several owners
         self._dirty_entries: dict[NftEntry, None] = {}  # since the last write, in order
         # Left out of a rebuild, for the next write.
@@ -129,6 +131,8 @@ class NftTableState:
                 self._multi_owner_entries.discard(entry)
             if (members := self._listed_members.get(entry.set_name)) is not None:
                 (members.add if wanted else members.discard)(entry.key)
+            if entry.set_name == RANGE_RULES:
+                (self._range_entries.add if wanted else self._range_entries.discard)(entry)
             self._dirty_entries[entry] = None
         if not owned:
             del self._entries_by_owner[owner]
@@ -212,6 +216,7 @@ class NftTableState:
         sent: dict[NftEntry, str | None] = {}
         lists: list[str] = []
         removed_lists: list[str] = []
+        has_range_changed = False
         applied, served = self._applied_values, self._effective_values
         for entry in entries:  # tens of thousands
             old, wanted = applied.get(entry), served.get(entry)
@@ -219,6 +224,9 @@ class NftTableState:
                 continue
             name, key = entry
             sent[entry] = wanted
+            if name == RANGE_RULES:
+                has_range_changed = True
+                continue
             if name == LIST_SHAPES:
                 if wanted is None:
                     removed_lists += list_removal_commands(key)
@@ -235,6 +243,8 @@ class NftTableState:
         lines = lists + self._declare_missing_objects(additions.keys())
         lines += _element_commands("delete", deletions)
         lines += _element_commands("add", additions)
+        if has_range_changed:
+            lines += render_range_chain({entry.key: served[entry] for entry in self._range_entries})
         return "\n".join(lines + removed_lists) + "\n"
 
     def mark_written(self) -> None:

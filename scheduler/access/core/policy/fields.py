@@ -161,6 +161,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
         "target protocol mode host_ip name app_protocol",
         published=_PORT,
         published_end=_PORT,
+        target_end=_PORT,
         takes_over=_require("ports", "port_takeover"),
     ),
     model.Dependency: _classify("service condition restart required"),

@@ -146,7 +146,7 @@ def judge_network_mode(task: TaskTemplate, _project: str) -> Iterator[str]:
 
 def judge_port(port: PublishedPort, _project: str) -> Iterator[str]:
     """Yield a published port or range that a daemon of the node may need."""
-    first, last = port.published, max(port.published, port.published_end)
+    first, last = port.published, port.last_published
     if last and (first <= _SYSTEM_PORT_MAX or any(first <= used <= last for used in _DAEMON_PORTS)):
         yield f"port={first}" if first == last else f"port={first}-{last}"
 

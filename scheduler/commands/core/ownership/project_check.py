@@ -137,5 +137,5 @@ def _list_foreign_services(snapshot: Snapshot, rights: WriterRights) -> Iterator
 
 
 def _build_mask(port: PublishedPort) -> int:
-    first, last = port.published, min(max(port.published, port.published_end), 65_535)
+    first, last = port.published, min(port.last_published, 65_535)
     return (2 << last) - (1 << first) if 0 < first <= last else 0

@@ -11,6 +11,7 @@ from itertools import chain
 from typing import Final
 
 from dray.compose.checks.acceptance import find_contradictions, find_unsupported
+from dray.compose.checks.network_limits import RECORD_HINT, count_replicas_that_fit
 from dray.convert.wire import CONTENT_BYTES_MAX
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
@@ -123,9 +124,12 @@ def _invalid_field_error(field: str, text: str) -> InvalidRequest:
 
 
 def check_replica_capacity(
-    snapshot: Snapshot, project: str, services: Iterable[ServiceSpec]
+    snapshot: Snapshot,
+    project: str,
+    services: Iterable[ServiceSpec],
+    networks: Iterable[NetworkSpec] = (),
 ) -> None:
-    """Refuse more replicas than all nodes together have IP addresses for.
+    """Refuse more replicas than all nodes together have IP addresses for, or can publish.
 
     CPU and other resources are not checked, because a larger node may join later. A cluster without
     nodes accepts any count, since its nodes are still to join.
@@ -133,15 +137,20 @@ def check_replica_capacity(
     Raises:
         InvalidRequest: The message says how many replicas the cluster can hold.
     """
-    nodes, per_node = len(snapshot.nodes), snapshot.cluster.limits.tasks_per_node_max
-    replicas_max = nodes * per_node
+    nodes, tasks_max = len(snapshot.nodes), snapshot.cluster.limits.tasks_per_node_max
+    names = {network.key: network.name for network in networks}
     for service in services:
+        if service.mode.replicas <= nodes:
+            continue
+        per_node = min(tasks_max, count_replicas_that_fit(service, names))
+        replicas_max = nodes * per_node
         if nodes and service.mode.replicas > replicas_max:
             raise InvalidRequest(
                 f"{service.mode.replicas} replicas of {project}/{service.name}: the cluster has "
                 f"capacity for {replicas_max} ({per_node} on each of {nodes} "
                 f"{'node' if nodes == 1 else 'nodes'})",
-                hint=f"request at most {replicas_max}, or add nodes first",
+                hint=f"request at most {replicas_max}, or add nodes first"
+                + (f"; or {RECORD_HINT}" if per_node < tasks_max else ""),
                 context={"field": f"services.{service.name}.deploy.replicas"},
             )
 

@@ -9,9 +9,11 @@ import dataclasses
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from dray.cluster.ingress import is_public, with_ports_of_proxy
+from dray.cluster.ingress import PROXY_PORTS, is_public, with_ports_of_proxy
 from dray.cluster.node_messages import IngressTarget
+from dray.cluster.port_ranges import expand_ports, expand_short_ranges, normalize_ports
 from dray.compose.checks.exposure import PortListeners, find_route_conflicts
+from dray.compose.checks.network_limits import NODE_PORT_LIMITS, PORTS_HINT, count_node_ports
 from dray.errors import AlreadyExists, ResourceExhausted
 from dray.model import (
     IngressRoute,
@@ -58,9 +60,9 @@ def assign_published_ports(
     Raises:
         AlreadyExists: Another service has one of the ports or routes, or a host-mode port conflicts
             with an ingress-mode one.
-        ResourceExhausted: No port is left in the range, or the routes exceed the proxies' limits.
+        ResourceExhausted: No port is left in the range, or there are too many ports or routes.
     """
-    requested = list(services)
+    requested = [_with_ports(service, normalize_ports(service.ports)) for service in services]
     names = {service.name for service in requested}
     others = {
         f"{key.project}/{key.service}": record.spec
@@ -68,29 +70,84 @@ def assign_published_ports(
         if key.project != project or key.service not in names
     }
     others = {owner: _with_reserved_ports(owner, spec) for owner, spec in others.items()}
+    numbers = _list_contested_numbers(others.values(), requested)
     _check_host_port_conflicts(
         others,
         project,
         [_with_reserved_ports(f"{project}/{service.name}", service) for service in requested],
+        numbers,
     )
     _check_route_conflicts(others, project, requested)
     _check_web_host_is_unused(snapshot, requested)
     check_route_limits(snapshot, project, requested)
     taken: _PortOwners = {}
     for owner, spec in others.items():
-        _reserve_ports(taken, owner, spec.ports)
+        _reserve_ports(taken, owner, expand_ports(spec.ports, numbers))
     for service in requested:
         fixed = [port for port in service.ports if not _is_dynamic_port(port)]
-        _reserve_ports(taken, f"{project}/{service.name}", fixed)
+        _reserve_ports(taken, f"{project}/{service.name}", expand_ports(fixed, numbers))
     for spec in (*others.values(), *requested):
-        for port in spec.ports:
+        for port in expand_ports(spec.ports, numbers):
             if port.mode is PublishMode.HOST and port.published:
                 for number in range(port.published, (port.published_end or port.published) + 1):
                     taken.setdefault((number, port.protocol), PortListeners())
-    return [
+    assigned = [
         _assign_dynamic_ports(snapshot, ServiceKey(project, service.name), service, taken)
         for service in requested
     ]
+    _check_node_port_limits(snapshot, project, assigned)
+    return assigned
+
+
+def _with_ports(service: ServiceSpec, ports: tuple[PublishedPort, ...]) -> ServiceSpec:
+    return service if ports == service.ports else dataclasses.replace(service, ports=ports)
+
+
+def _list_contested_numbers(
+    others: Iterable[ServiceSpec], requested: Sequence[ServiceSpec]
+) -> set[int]:
+    """Return the ports of ranges that must be compared: first ports, and those to choose from."""
+    numbers = {port.published for spec in (*others, *requested) for port in spec.ports}
+    dynamic = (port for spec in requested for port in spec.ports if _is_dynamic_port(port))
+    proxy = (port.published for port in PROXY_PORTS)
+    return numbers.union(proxy, *set(map(_get_choices, dynamic)))
+
+
+def _get_choices(port: PublishedPort) -> range:
+    return (
+        range(port.published, port.published_end + 1) if port.published_end else DYNAMIC_PORT_RANGE
+    )
+
+
+def _check_node_port_limits(
+    snapshot: Snapshot, project: str, services: Sequence[ServiceSpec]
+) -> None:
+    """Refuse more ports than a node can publish; a cluster that has more may still shrink."""
+    if not any(service.ports for service in services):
+        return
+    stored = {key: record.spec for key, record in snapshot.services.items() if record.spec.ports}
+    requested = {ServiceKey(project, service.name): service for service in services}
+    before, after = (_measure_node_ports(specs.values()) for specs in (stored, stored | requested))
+    for old, new, (limit, unit) in zip(before, after, NODE_PORT_LIMITS, strict=True):
+        if new > max(old, limit):
+            name = max(services, key=lambda service: len(service.ports)).name
+            raise ResourceExhausted(
+                f"with project {project} a node would have {new} {unit}; the limit is {limit}",
+                hint=PORTS_HINT,
+                context={"field": f"services.{name}.ports"},
+            )
+
+
+def _measure_node_ports(specs: Iterable[ServiceSpec]) -> list[int]:
+    """Count all ports in ingress mode, plus those in host mode of the service with the most."""
+    everywhere: list[PublishedPort] = []
+    on_host = [(0, 0)]
+    for spec in specs:
+        ports = normalize_ports(spec.ports)
+        everywhere += (port for port in ports if port.mode is PublishMode.INGRESS)
+        on_host.append(count_node_ports(port for port in ports if port.mode is PublishMode.HOST))
+    columns = zip(count_node_ports(everywhere), *on_host, strict=True)
+    return [shared + max(own) for shared, *own in columns]
 
 
 def _with_reserved_ports(owner: str, spec: ServiceSpec) -> ServiceSpec:
@@ -154,7 +211,10 @@ def _reserve_ports(taken: _PortOwners, owner: str, ports: Iterable[PublishedPort
 
 
 def _check_host_port_conflicts(
-    others: Mapping[str, ServiceSpec], project: str, requested: list[ServiceSpec]
+    others: Mapping[str, ServiceSpec],
+    project: str,
+    requested: list[ServiceSpec],
+    numbers: Collection[int],
 ) -> None:
     """Refuse a port of single nodes that is published on all of them, and the reverse.
 
@@ -164,14 +224,14 @@ def _check_host_port_conflicts(
     all_services = {**others, **{f"{project}/{service.name}": service for service in requested}}
     owners_by_mode: dict[PublishMode, _PortOwners] = {PublishMode.HOST: {}, PublishMode.INGRESS: {}}
     for owner, spec in all_services.items():
-        for port in spec.ports:
+        for port in expand_ports(spec.ports, numbers):
             if port.published and not port.published_end:
                 key = (port.published, port.protocol)
                 owners_by_mode[port.mode].setdefault(key, PortListeners()).add(
                     port.listens_on, owner
                 )
     for service in requested:
-        for port in service.ports:
+        for port in expand_ports(service.ports, numbers):
             is_host = port.mode is PublishMode.HOST
             mode = PublishMode.INGRESS if is_host else PublishMode.HOST
             listeners = owners_by_mode[mode].get((port.published, port.protocol))
@@ -192,7 +252,7 @@ def _assign_dynamic_ports(
     if not any(map(_is_dynamic_port, service.ports)):
         return service
     old = snapshot.services.get(key)
-    kept = list(old.spec.ports) if old else []
+    kept = list(expand_short_ranges(old.spec.ports)) if old else []
     owner = f"{key.project}/{key.service}"
     ports = []
     for port in service.ports:
@@ -207,16 +267,14 @@ def _assign_dynamic_ports(
             )
         taken[number, port.protocol] = PortListeners()
         ports.append(dataclasses.replace(port, published=number, published_end=0))
-    return dataclasses.replace(service, ports=tuple(ports))
+    return dataclasses.replace(service, ports=normalize_ports(ports))
 
 
 def _free_port_candidates(
     port: PublishedPort, kept: list[PublishedPort], taken: Collection[_Port]
 ) -> Iterator[int]:
     """Yield free ports for one that was left open: first the one that it had."""
-    numbers = (
-        range(port.published, port.published_end + 1) if port.published_end else DYNAMIC_PORT_RANGE
-    )
+    numbers = _get_choices(port)
     for old in kept:
         is_same = (old.target, old.protocol, old.mode) == (port.target, port.protocol, port.mode)
         if is_same and old.published in numbers and (old.published, old.protocol) not in taken:

@@ -202,7 +202,7 @@ def _measure(snapshot: Snapshot, keys: Iterable[ServiceKey]) -> tuple[int, ...]:
     routes = {key: record.spec.dray.ingress for key, record in records.items()}
     ports = 0  # a bit mask, since ranges can be long
     for port in (port for record in records.values() for port in record.spec.ports):
-        last = min(max(port.published, port.published_end), _PORTS_MAX)
+        last = min(port.last_published, _PORTS_MAX)
         if 0 < port.published <= last:
             ports |= (2 << last) - (1 << port.published)
     return (

@@ -382,6 +382,7 @@ def _attribute_fingerprint(node: PlacementNode) -> tuple[object, ...]:
         node.supports_placeholders,
         node.supports_singletons,
         node.supports_attach,
+        node.supports_port_ranges,
         node.availability,
     )
 

@@ -77,6 +77,9 @@ def _compute_condition_masks(
     if spec.dray.run is not None and spec.dray.run.is_attached:
         attaching = attributes.cached_node_mask("attach", lambda node: node.supports_attach)
         masks.append((RefusalReason.OUTDATED_NODE_VERSION, attaching))
+    if any(port.target_end for port in spec.ports):
+        publishing = attributes.cached_node_mask("ranges", lambda node: node.supports_port_ranges)
+        masks.append((RefusalReason.OUTDATED_NODE_VERSION, publishing))
     if not attributes.cached_node_mask("untainted", lambda node: not node.taints).all():
         tolerations = spec.dray.tolerations
         tolerated = attributes.cached_node_mask(

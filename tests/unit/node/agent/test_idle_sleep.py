@@ -45,7 +45,6 @@ class Network(SingleDockerNetwork):
 
     come: set[str] = field(default_factory=set)
     open: int = 0
-    listens: bool = True
     watched: Mapping[str, bool] = field(default_factory=dict)
     pid: int = 7
 
@@ -61,10 +60,6 @@ class Network(SingleDockerNetwork):
     async def count_connections(self, pid: int) -> int:
         """Return how many are open."""
         return self.open
-
-    async def is_listening(self, pid: int) -> bool:
-        """Return whether the program is ready."""
-        return self.listens
 
     async def inspect(self, container_id: str) -> Any:
         """Return the container."""
@@ -117,13 +112,13 @@ class World:
 
 
 async def test_it_sleeps_and_wakes() -> None:
-    """Nobody is refused: connections are dropped until the program of the next attempt listens."""
+    """Packets are dropped until the next attempt runs; then the connection holder takes over."""
     world = World()
     async with world.watching():
         await world.fall_asleep()
         await world.clock.advance(POLL_INTERVAL_S)
         assert next_command(world.state).not_before_at_s > world.clock.monotonic_s()
-        world.network.come, world.network.listens = {ADDRESS}, False
+        world.network.come = {ADDRESS}
         await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
         assert next_command(world.state).not_before_at_s <= world.clock.monotonic_s()
         assert is_restarting_soon(world.state), "peers no longer lead to it"
@@ -135,11 +130,10 @@ async def test_it_sleeps_and_wakes() -> None:
             ContainerCreated("d", ADDRESS),
         ):
             world.tasks.apply_event(TASK, event)
-        world.tasks.apply_event(TASK, started)
-        assert (world.state.state, world.state.attempt) == (S.RUNNING, 2)
         await world.clock.advance(2 * ASLEEP_POLL_INTERVAL_S)
         assert world.network.watched == {ADDRESS: True}
-        world.network.listens = True
+        world.tasks.apply_event(TASK, started)
+        assert (world.state.state, world.state.attempt) == (S.RUNNING, 2)
         await world.clock.advance(ASLEEP_POLL_INTERVAL_S)
         assert world.network.watched == {ADDRESS: False}
 

@@ -46,6 +46,10 @@ class TaskContext(SingleDockerNetwork):
         await self._clock.sleep(2.0)
         return self._has_others
 
+    async def hold_for_successor(self, state):
+        """Return that no successor follows."""
+        return False
+
     def on_process_exited(self, container_id: str, *, may_return: bool) -> None:
         """Never called: nothing is watched here."""
         raise AssertionError(container_id)

@@ -616,5 +616,5 @@ def test_findings_are_bounded_and_the_rest_is_counted() -> None:
     result = project_of(config)
     assert time.process_time() - started_s < 10
     assert len(result.deploy_errors) == 1001
-    assert str(result.deploy_errors[-1]) == "and 500 more (fix these first)"
+    assert str(result.deploy_errors[-1]) == "and 501 more (fix these first)"  # one for the ports
     assert 100 <= len(result.load_errors) <= 101 + len(affinity)
