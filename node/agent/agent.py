@@ -784,6 +784,7 @@ class Agent:
                         await self._handle_engine_event(event)
                 return  # the runtime was closed
             except (Unavailable, DeadlineExceeded):
+                # The engine is down, which the node reports separately.
                 await self._clock.sleep(ENGINE_RETRY_INTERVAL_S)
 
     async def _handle_engine_event(self, event: RuntimeEvent) -> None:

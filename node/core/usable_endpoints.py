@@ -41,6 +41,7 @@ from dray.names import TaskId
 WEIGHTED_ENTRIES_MAX: Final = 1_000  # entries in a weighted list
 NO_TRAFFIC_REASON: Final = "its revision gets no traffic"
 STARTING_REASON: Final = "starting"
+OTHER_NETWORK_REASON: Final = "another network"
 OTHER_ZONE_REASON: Final = "in another zone"
 TRAFFIC_SHARE_ERROR_MAX: Final = 0.05  # relative error of a share: 4.75 % is good enough for 5 %
 
@@ -241,7 +242,7 @@ def _classify_for_client(
     view: EndpointView, networks: Set[str] | None
 ) -> tuple[EndpointStatus, str]:
     if networks is not None and networks.isdisjoint(view.endpoint.networks):
-        return EndpointStatus.EXCLUDED, "another network"
+        return EndpointStatus.EXCLUDED, OTHER_NETWORK_REASON
     return classify_endpoint(view)
 
 

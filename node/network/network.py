@@ -18,6 +18,7 @@ from typing import Final
 
 from dray.clock import Clock
 from dray.cluster.node_messages import EncryptionReport
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.daemon.tasks import wait_for_first
 from dray.errors import DrayError, FailedPrecondition, Unavailable
@@ -274,7 +275,7 @@ class OverlayNetwork:
                 if network
                 else ()
             )
-        except DrayError:
+        except DrayError:  # the state records it
             return replace(observed, is_engine_reachable=False)
         observed = replace(
             observed, docker_chains=chains, supports_nat_unprotected=supports_unprotected
@@ -357,14 +358,14 @@ class OverlayNetwork:
 
     async def _run_periodic_check(self, config: NetworkConfig) -> None:
         """Check everything once; a failure is a fault, and the next check tries again."""
-        with contextlib.suppress(DrayError):
+        with contextlib.suppress(DrayError):  # reported as a fault of the node
             await self._ensure_wanted_config()
         await self._table_worker.run(self._ipv6.request_check)
-        with contextlib.suppress(DrayError):
+        with contextlib.suppress(DrayError):  # reported as a fault of the node
             await self._table_writer.write(LoadBalancerTable.retry_port_claims)
         await self._configure_firewalld(config)
         if self._clock.monotonic_s() >= self._peer_monitor.next_probe_at_s:
-            with contextlib.suppress(DrayError):
+            with log_failure(self._log, "peers not probed", DrayError):
                 await self._probe_peer_paths(config)
 
     async def _configure_firewalld(self, config: NetworkConfig) -> None:

@@ -43,6 +43,7 @@ from dray.names import NodeId, dns_label
 from dray.node.core.endpoint_changes import EndpointKey
 from dray.node.core.member_marks import is_member, owns_service_name
 from dray.node.core.usable_endpoints import (
+    OTHER_NETWORK_REASON,
     STARTING_REASON,
     EndpointSelection,
     EndpointStatus,
@@ -81,8 +82,6 @@ from dray.node.dns.core.names import (
 )
 
 CLIENT_IDENTITIES_MAX: Final = 1_024  # interned client identities; more than a node has services
-# The reason of `select_endpoints` for what the asker cannot see.
-OTHER_NETWORK_REASON: Final = "another network"
 
 
 @dataclass(frozen=True, slots=True)

@@ -73,7 +73,7 @@ class Firewall:
 
     def supports_lists(self) -> bool:
         """Return whether nftables is known to write lists correctly (`ruleset.py`)."""
-        with contextlib.suppress(DrayError):
+        with contextlib.suppress(DrayError):  # the version is then unknown
             if version := re.search(r"v(\d+)\.(\d+)\.(\d+)", run_tool("nft", "--version")):
                 oldest, newest = LISTS_NFT_VERSIONS
                 return oldest <= tuple(map(int, version.groups())) <= newest
@@ -158,7 +158,7 @@ class Firewall:
             return
         try:
             self._nft.run_transaction(change)
-        except CommandFailed:
+        except CommandFailed:  # the rebuild raises if the cause persists
             self.rebuild_table(tables)
         else:
             tables.mark_written()

@@ -263,7 +263,7 @@ def _bind_port(claim: PortClaim) -> socket.socket:
 
 def _find_free_port(protocol: str, host_ip: str) -> list[int]:
     """Return a port that the kernel reports as free."""
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError):  # no port is free at this address
         return [_probe_free_port(protocol, host_ip)]
     return []
 
