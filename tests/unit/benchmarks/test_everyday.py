@@ -1,4 +1,4 @@
-"""Turns of several sittings become one table, and only turns of one commit."""
+"""The everyday benchmark merges runs of the same commit into one table."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ def turn(way: str, reachable_s: float, commit: str = "a1", row: str = "crash") -
     return Turn(row, way, commit, 0.5, {"reachable_s": reachable_s})
 
 
-def test_turns_are_kept_as_json() -> None:
+def test_runs_round_trip_through_json() -> None:
     """What never came is null, and comes back as never."""
     for each in (turn("dray", 0.5), turn("swarm", NEVER)):
         text = json.dumps(each.as_json(), allow_nan=False)
         assert Turn.from_json(json.loads(text)) == each
 
 
-def test_a_later_sitting_adds_to_the_turns_of_its_commit() -> None:
+def test_a_later_session_keeps_only_runs_of_the_same_commit() -> None:
     """Turns of other code go, but only for what was measured again."""
     before = [turn("dray", 1.0), turn("dray", 2.0, "old"), turn("swarm", 6.0, "old")]
     assert merged(before, [turn("dray", 3.0)]) == [
@@ -60,7 +60,7 @@ Anonymous:             8 kB
 """
 
 
-def test_a_files_pages_are_told_from_a_processes_own() -> None:
+def test_file_backed_pages_are_distinguished_from_private_pages() -> None:
     """What a process has written to is its own, though it came from a file."""
     own, files = pages_of(SMAPS)
     assert own == 48 * 1024

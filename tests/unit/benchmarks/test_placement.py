@@ -55,7 +55,7 @@ def trace(tmp_path: Path) -> tuple[Path, Path]:
     return nodes, pods
 
 
-def test_readers(trace: tuple[Path, Path]) -> None:
+def test_trace_readers_parse_nodes_pods_and_gpu_models(trace: tuple[Path, Path]) -> None:
     """Pods come by creation; a model is a bit; CPU-only nodes can be left out."""
     fleet, models = read_nodes(trace[0])
     workload = read_pods(trace[1], models)
@@ -68,7 +68,7 @@ def test_readers(trace: tuple[Path, Path]) -> None:
 
 
 @pytest.mark.parametrize("name", list(POLICIES))
-def test_policies_place_what_fits(trace: tuple[Path, Path], name: str) -> None:
+def test_every_policy_places_all_pods_that_fit(trace: tuple[Path, Path], name: str) -> None:
     """Every policy places all pods, and the one that asks for a model gets it."""
     fleet, models = read_nodes(trace[0])
     workload = read_pods(trace[1], models)
@@ -108,7 +108,7 @@ def test_dlrm_keeps_instances_of_an_application_apart(tmp_path: Path) -> None:
     assert mean == pytest.approx((11 * 1 + 40 * 2) / 51)
 
 
-def test_node_closes_and_opens_again() -> None:
+def test_an_emptied_node_is_reused_before_a_new_one_opens() -> None:
     """An emptied node is used again before a new one."""
     workload = Workload((Kind((8,)),), (0, 0))
     events = ((0.0, 0, True), (1.0, 0, False), (2.0, 1, True), (3.0, 1, False))
@@ -125,7 +125,7 @@ def test_inflation_reaches_the_demand() -> None:
 
 
 @pytest.mark.parametrize("name", ["cpu250", "gpushare100", "multigpu50", "gpuspec33"])
-def test_variants_change_what_they_name(name: str) -> None:
+def test_each_workload_variant_shifts_the_mix_as_named(name: str) -> None:
     """Each variant shifts the mix as it says."""
     kinds = (Kind((1, 1)), Kind((1, 1), 1, 500), Kind((1, 1), 2, 1000), Kind((1, 1), 1, 1000))
     workload = Workload(kinds, tuple(range(4)) * 300)
@@ -142,7 +142,7 @@ def test_variants_change_what_they_name(name: str) -> None:
     assert facts[name]
 
 
-def test_our_score_wins_the_mix() -> None:
+def test_drays_score_needs_the_fewest_nodes_on_a_mixed_workload() -> None:
     """On a mix of other services than those quoted, no formula needs fewer nodes than ours."""
     node, workload = service_mix(3, 300)
     bound = lower_bound(node, workload)
@@ -164,7 +164,7 @@ def test_replicas_are_kept_apart() -> None:
     assert without_limits(apart).kinds[0].app_per_node_max == 0
 
 
-def test_simulation_gives_back_what_it_took() -> None:
+def test_a_simulated_departure_frees_its_resources() -> None:
     """After a departure the row is as before, under a new version."""
     sim = Simulation(NodeColumns(np.array([[8, 8]]), np.array([2]), np.array([0])))
     kind = Kind((1, 2), 1, 300)
@@ -199,7 +199,7 @@ def test_nothing_to_measure_is_an_error() -> None:
     assert markdown_table({}) == "| policy |\n| --- |\n"
 
 
-def test_nobody_who_refuses_nothing_exceeds_the_bound() -> None:
+def test_no_policy_that_accepts_all_pods_exceeds_the_bound() -> None:
     """Blockers come first and leave a fifth of every device, whoever places them."""
     blocker, whole, small = Kind((1, 1), 1, 800), Kind((1, 1), 1, 1000), Kind((1, 1), 1, 200)
     fleet = NodeColumns(np.array([[999, 999]] * 50), np.full(50, 2), np.zeros(50, dtype=np.int64))

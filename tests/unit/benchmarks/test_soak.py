@@ -666,7 +666,7 @@ EXCUSED = {
 
 
 @pytest.mark.parametrize("name", VIOLATIONS)
-def test_violation_is_found(name: str) -> None:
+def test_each_injected_violation_is_reported_under_its_own_rule(name: str) -> None:
     """Each broken promise is reported under its own rule, and under no other."""
     records, rule = VIOLATIONS[name]
     assert {violation.rule for violation in check([*sound_history(), *records])} == {rule}
@@ -744,7 +744,7 @@ def test_saved_history_gives_the_same_verdict(tmp_path: Path) -> None:
     assert summarize(history.load(recorder.path)) == summarize(records)
 
 
-def test_plan_follows_the_seed_and_deals_every_kind() -> None:
+def test_the_fault_plan_is_reproducible_and_includes_every_chosen_kind() -> None:
     """A seed gives the same steps again; all chosen kinds occur early, and no others."""
 
     def first_steps(seed, kinds):
@@ -756,7 +756,7 @@ def test_plan_follows_the_seed_and_deals_every_kind() -> None:
     assert {step.kind for step in first_steps(1, {Kind.BLIP})} == {Kind.BLIP}
 
 
-def test_odd_seeds_begin_with_the_other_deck() -> None:
+def test_odd_seeds_start_with_the_other_set_of_operations() -> None:
     """Ten minutes are too short for all operations on the project."""
 
     def first_kinds(seed):

@@ -1,4 +1,4 @@
-"""What a benchmark never saw is told as missing, in JSON that every reader takes."""
+"""Benchmark summaries report unobserved results as null, in valid JSON."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ RUNS = [
 ]
 
 
-def test_what_was_never_seen_is_null_and_counted() -> None:
+def test_unobserved_results_are_null_and_counted_as_missing() -> None:
     """It is in no median and is not the worst, but it is told of."""
     found = summary(RUNS, leave=["replicas"], with_all=True)
     assert found == {
@@ -23,13 +23,13 @@ def test_what_was_never_seen_is_null_and_counted() -> None:
     json.dumps([found, [shown(run) for run in RUNS]], allow_nan=False)
 
 
-def test_without_any_there_is_no_figure() -> None:
+def test_a_summary_without_observations_has_no_median() -> None:
     """Nothing is made up."""
     assert summary([{"seen_s": NEVER}]) == {"seen_s": {"median": None, "worst": None, "missing": 1}}
     assert shown({"seen_s": NEVER, "moved_s": 1.23456}, 3) == {"seen_s": None, "moved_s": 1.235}
 
 
-def test_two_ways_stand_beside_each_other() -> None:
+def test_a_ratio_needs_results_in_most_runs_of_both_systems() -> None:
     """A ratio needs something to be seen in most runs of both."""
     slow = [{"replicas": 10, "seen_s": NEVER, "moved_s": 7.0}]
     assert beside({"fast": RUNS, "slow": slow}) == {

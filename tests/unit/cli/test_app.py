@@ -53,7 +53,7 @@ class _Failing(Mapping[str, str]):
         return 1
 
 
-def test_version_is_shown_to_people_and_programs(capsys: Capture) -> None:
+def test_version_prints_a_table_json_or_yaml(capsys: Capture) -> None:
     """`version` prints a table, or the same facts as JSON or YAML."""
     assert main(["version", "--client"], {}) == ExitCode.CONVERGED
     table = capsys.readouterr().out
@@ -67,7 +67,7 @@ def test_version_is_shown_to_people_and_programs(capsys: Capture) -> None:
 
 
 @pytest.mark.parametrize("verb", ["", "cluster", *VERBS])
-def test_help_is_shown(capsys: Capture, verb: str) -> None:
+def test_every_command_prints_its_help_and_exits_0(capsys: Capture, verb: str) -> None:
     """Every verb explains itself and ends with 0."""
     with pytest.raises(SystemExit) as caught:
         main([*verb.split(), "--help"], {})
@@ -85,7 +85,7 @@ def test_help_fits_on_a_screen(capsys: Capture) -> None:
     assert max(map(len, lines)) < 80
 
 
-def test_a_prefix_needs_its_verb(capsys: Capture) -> None:
+def test_a_command_group_without_a_subcommand_is_a_usage_error(capsys: Capture) -> None:
     """`dray cluster` lists its commands, and runs none."""
     assert main(["cluster"], {}) == ExitCode.USAGE
     assert "\n  save-state " in capsys.readouterr().out
@@ -93,7 +93,7 @@ def test_a_prefix_needs_its_verb(capsys: Capture) -> None:
         assert main(["cluster", *rest], {}) == ExitCode.USAGE
 
 
-def test_help_and_version_as_other_programs_have_them(capsys: Capture) -> None:
+def test_the_help_command_and_the_version_flag_work(capsys: Capture) -> None:
     """`dray help`, `dray help up` and `dray --version` are what a newcomer tries."""
     for arguments, same in (
         (["help"], ["--help"]),
@@ -154,13 +154,15 @@ def test_a_wrong_command_line_is_a_usage_error(
     assert captured.out == ""
 
 
-def test_another_choice_is_refused(capsys: Capture) -> None:
+def test_an_invalid_choice_is_refused(capsys: Capture) -> None:
     """The rest of the line is worded by Python, by each release in another way."""
     assert main(["version", "--format", "xml"], {}) == ExitCode.USAGE
     assert "invalid choice: 'xml'" in capsys.readouterr().err
 
 
-def test_what_docker_compose_has_before_the_verb(tmp_path: Path, capsys: Capture) -> None:
+def test_compose_flags_are_accepted_before_or_after_the_command(
+    tmp_path: Path, capsys: Capture
+) -> None:
     """`-f`, `-p` and their like are taken on either side."""
     file = tmp_path / "shop.yaml"
     file.write_text("services: {web: {image: busybox}}")
@@ -188,7 +190,7 @@ def test_what_docker_compose_has_before_the_verb(tmp_path: Path, capsys: Capture
     ],
     ids=" ".join,
 )
-def test_both_kinds_of_flags_before_the_verb(arguments: list[str]) -> None:
+def test_compose_and_dray_flags_mix_before_the_command(arguments: list[str]) -> None:
     """Those of `docker compose` and those of this program may stand in any order."""
     given, rest = build_parser().parse_known_args(expand_aliases(arguments))
     assert (given.verb, given.files, rest) == ("up", ["shop.yaml"], [])
@@ -207,7 +209,7 @@ def test_both_kinds_of_flags_before_the_verb(arguments: list[str]) -> None:
     ],
     ids=" ".join,
 )
-def test_flags_of_everyday_scripts(arguments: list[str]) -> None:
+def test_common_compose_flags_without_effect_are_accepted(arguments: list[str]) -> None:
     """What is so here anyway is taken as `docker compose` takes it."""
     given, rest = build_parser().parse_known_args(arguments)
     assert (given.verb, rest) == (arguments[0], [])
@@ -215,7 +217,7 @@ def test_flags_of_everyday_scripts(arguments: list[str]) -> None:
         assert given.wait_timeout == 60
 
 
-def test_common_options_stand_before_and_after_the_verb() -> None:
+def test_common_options_work_before_and_after_the_command() -> None:
     """`--host` works on either side; the one after the verb wins."""
     assert main(["--host", "10.0.0.1", "version", "--client", "--host", "a:1,b:2"], {}) == 0
     assert main(["--insecure", "version", "--client"], {}) == 0
@@ -262,12 +264,12 @@ def test_failures_end_with_their_status_and_no_traceback() -> None:
     ],
     ids=repr,
 )
-def test_statuses_follow_from_errors(error: DrayError, status: ExitCode) -> None:
+def test_each_error_maps_to_its_exit_code(error: DrayError, status: ExitCode) -> None:
     """What a failure means to a script follows from its code."""
     assert exit_code_of(error) is status
 
 
-def test_the_documented_statuses() -> None:
+def test_exit_codes_keep_their_documented_numbers() -> None:
     """The numbers that scripts rely on do not move."""
     assert {code.name: code.value for code in ExitCode} == {
         "CONVERGED": 0,
@@ -295,7 +297,7 @@ def test_a_closed_pipe_is_no_error() -> None:
     assert (done.returncode, done.stderr) == (ExitCode.OUTPUT_CLOSED, "")
 
 
-def test_a_full_disk_is_told() -> None:
+def test_a_failed_output_write_is_reported_with_a_failure_status() -> None:
     """When the output cannot be written, the status is not success."""
     with Path("/dev/full").open("w") as full:
         done = _dray("--version", stdout=full, stderr=subprocess.PIPE)
@@ -304,7 +306,7 @@ def test_a_full_disk_is_told() -> None:
 
 
 @pytest.mark.parametrize("verb", VERBS)
-def test_verbs_have_the_two_functions(verb: str) -> None:
+def test_every_command_module_has_arguments_run_and_help(verb: str) -> None:
     """Each verb's module has arguments and something to run, and a sentence for the help."""
     module = import_command(verb)
     assert callable(module.add_arguments)
@@ -313,13 +315,13 @@ def test_verbs_have_the_two_functions(verb: str) -> None:
     assert module.__doc__.strip().endswith(".")
 
 
-def test_there_is_a_verb_for_every_module() -> None:
+def test_every_command_module_is_reachable() -> None:
     """No module of `dray.cli.commands` is unreachable."""
     folder = Path(importlib.import_module("dray.cli.commands").__path__[0])
     assert set(folder.rglob("[a-z]*.py")) == {Path(import_command(verb).__file__) for verb in VERBS}
 
 
-def test_help_imports_little() -> None:
+def test_help_imports_no_heavy_modules() -> None:
     """The help needs neither rich nor gRPC, YAML, sockets or archivers: it has 150 ms."""
     code = (
         # What Python's own help imports, colours since 3.14, is not ours.
@@ -339,7 +341,7 @@ def test_help_imports_little() -> None:
     assert done.stdout.endswith("heavy: []\n")
 
 
-def test_ps_imports_what_it_shows() -> None:
+def test_piped_ps_imports_neither_rich_nor_compose() -> None:
     """Listing tasks into a pipe needs neither rich nor Compose, nor what containers are made of."""
     code = (
         "import sys; import dray.cli.base.connection\n"
@@ -355,7 +357,7 @@ def test_ps_imports_what_it_shows() -> None:
     assert done.stdout.endswith("0 heavy: []\n")
 
 
-def test_an_answer_is_not_written_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repr_is_never_called_on_a_response(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody takes the `repr` of an answer, which for 2,000 tasks is as slow as the call."""
 
     class Answer:
@@ -377,7 +379,9 @@ def test_an_answer_is_not_written_out(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("is_terminal", [False, True])
-def test_output_of_another_locale(monkeypatch: pytest.MonkeyPatch, is_terminal: bool) -> None:
+def test_unencodable_characters_are_replaced_only_on_a_terminal(
+    monkeypatch: pytest.MonkeyPatch, is_terminal: bool
+) -> None:
     """A file gets every character; a terminal what it can show."""
     written = io.BytesIO()
     stream = io.TextIOWrapper(written, encoding="ascii")

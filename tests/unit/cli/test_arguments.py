@@ -1,4 +1,4 @@
-"""Arguments that several verbs share are read as people and scripts write them."""
+"""Time arguments that several commands share are parsed and validated."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def in_berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("2023-11-14", 83_600),
     ],
 )
-def test_moments(text: str, ago_s: float) -> None:
+def test_times_parse_from_durations_unix_times_and_iso_8601(text: str, ago_s: float) -> None:
     """A duration is before now, a number is a Unix time, and all else ISO 8601."""
     assert parse_time(text, NOW_S) == NOW_S - ago_s
 
@@ -52,13 +52,13 @@ def test_moments(text: str, ago_s: float) -> None:
     "text",
     ["", "lately", "-5m", "10 m", "1700000000000", "9" * 400, "²", "0001-01-01", "2023-13-01"],
 )
-def test_what_is_no_moment(text: str) -> None:
+def test_an_invalid_time_is_refused_with_the_accepted_formats(text: str) -> None:
     """The message names what is possible; milliseconds are not taken for seconds."""
     with pytest.raises(argparse.ArgumentTypeError, match=r"write 10m .* or a Unix time in seconds"):
         parse_time(text, NOW_S)
 
 
-def test_logs_and_events_take_moments(capsys: pytest.CaptureFixture[str]) -> None:
+def test_logs_and_events_parse_and_validate_time_flags(capsys: pytest.CaptureFixture[str]) -> None:
     """Both say which flag is wrong."""
     for arguments in (["logs", "--until"], ["logs", "--since"], ["events", "--since"]):
         given, _ = build_parser().parse_known_args([*arguments, "1700000000"])

@@ -1,4 +1,4 @@
-"""Every mistake that needs no cluster is told with its place and a next step; nothing is sent."""
+"""Input errors that need no cluster are reported with their position and a next step."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ COMMANDS: Final = (
 
 
 @pytest.mark.parametrize("text", [each[1] for each in COMPOSE], ids=[each[0] for each in COMPOSE])
-def test_a_file_with_a_mistake(
+def test_an_invalid_file_is_refused_offline_with_its_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], text: str, check_text
 ) -> None:
     """It is refused before anybody is asked, with file, line and what is wrong."""
@@ -84,7 +84,7 @@ def test_a_file_with_a_mistake(
 @pytest.mark.parametrize(
     ("command", "status"), COMMANDS, ids=[" ".join(each[0]) for each in COMMANDS]
 )
-def test_a_command_with_a_mistake(
+def test_an_invalid_command_is_refused_in_one_line(
     capsys: pytest.CaptureFixture[str], command: tuple[str, ...], status: ExitCode, check_text
 ) -> None:
     """One line says which part is wrong; the status says whose mistake it is."""

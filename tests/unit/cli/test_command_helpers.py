@@ -1,4 +1,4 @@
-"""Names, selections, log lines, texts and archives come out as people expect."""
+"""Command helpers parse targets, select services, format output and handle archives."""
 
 from __future__ import annotations
 
@@ -93,12 +93,14 @@ def _context(**environment: str) -> Context:
         ("other/web", "shop", ServiceTarget("other", "web")),
     ],
 )
-def test_names(text: str, project: str | None, meant: ServiceTarget) -> None:
+def test_a_target_without_a_project_takes_it_from_the_flag(
+    text: str, project: str | None, meant: ServiceTarget
+) -> None:
     """A name in full wins; what it lacks comes from -p."""
     assert parse_target(text, _given(project), _context()) == meant
 
 
-def test_services_of_one_project() -> None:
+def test_services_of_several_projects_at_once_are_refused() -> None:
     """Each may be named in full; several projects at once are a mistake."""
     found = parse_services(["shop/web", "db"], _given("shop"), _context())
     assert found == ("shop", ["web", "db"])
@@ -126,7 +128,7 @@ def test_malformed_names_are_refused(text: str) -> None:
         parse_target(text, _given("shop"), _context())
 
 
-def test_a_selection_brings_what_it_depends_on() -> None:
+def test_selected_services_include_their_dependencies() -> None:
     """Named services, those they depend on, and nothing else."""
     import dataclasses
 
@@ -143,7 +145,7 @@ def test_a_selection_brings_what_it_depends_on() -> None:
     assert select_services(project, ["web"], with_dependencies=False).services == (web, step)
 
 
-def test_other_numbers_of_replicas() -> None:
+def test_the_scale_flag_overrides_replicas_in_the_file() -> None:
     """`up --scale` overrides the file, where there is such a number."""
     import dataclasses
 
@@ -161,7 +163,7 @@ def test_other_numbers_of_replicas() -> None:
 @pytest.mark.parametrize(
     ("flags", "detach"), [(["-d"], True), (["-d", "--wait"], False), (["--wait", "-d"], False)]
 )
-def test_up_waits_when_it_is_told_to(
+def test_detached_up_waits_with_the_wait_flag(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: list[str], *, detach: bool
 ) -> None:
     """`up -d --wait` is how scripts ask for an honest exit status, and for their own numbers."""
@@ -184,7 +186,7 @@ def test_up_waits_when_it_is_told_to(
     assert applied == [(detach, [("web", 3)])]
 
 
-def test_ids_of_containers() -> None:
+def test_container_ids_include_exited_containers_only_on_request() -> None:
     """`docker exec $(dray ps -q web)` gets what runs; with -a all that are known."""
     import dataclasses
 
@@ -202,7 +204,7 @@ def test_ids_of_containers() -> None:
     assert container_ids(tasks, with_ended=True) == ["c1", "c2"]
 
 
-def test_ids_are_those_of_one_project(
+def test_container_ids_are_listed_only_for_a_selected_project(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """They go to commands that end containers: where none is meant, nothing is listed."""
@@ -226,7 +228,7 @@ def _line(text: bytes, *, is_partial: bool = False, number: int = 1) -> LogLine:
     )
 
 
-def test_log_lines_say_who_and_when() -> None:
+def test_log_lines_show_their_source_and_timestamp() -> None:
     """Parts of one line follow one another; bytes that are no text do not stop it."""
     printer = LogLineFormatter(has_prefix=True, has_time=False, is_color=False)
     assert printer.format_line(_line(b"one")) == "web.1        | one\n"
@@ -244,7 +246,7 @@ def test_log_lines_say_who_and_when() -> None:
     assert timed.format_line(_line(b"one")) == "2023-11-14T22:13:20.000Z one\n"
 
 
-def test_texts() -> None:
+def test_sizes_and_cpu_amounts_are_formatted_compactly() -> None:
     """Amounts are short and exact enough."""
     assert [format_size(size) for size in (0, 999, 1024, 10 * 1024**2, 3 * 1024**4)] == [
         "0 B",
@@ -269,7 +271,7 @@ def test_texts() -> None:
     assert (format_timestamp(0), format_age(0, NOW_S)) == ("", "")
 
 
-def test_top_shows_first_what_is_not_well() -> None:
+def test_top_lists_unhealthy_nodes_and_tasks_first() -> None:
     """Nodes that are not ready and tasks that do not run come first, then the busiest."""
     state = TopState()
     tasks = [
@@ -313,7 +315,9 @@ def test_top_shows_first_what_is_not_well() -> None:
         ("web:srv", None),
     ],
 )
-def test_which_side_of_a_copy_is_in_a_container(text: str, place: tuple[str, str] | None) -> None:
+def test_cp_distinguishes_container_paths_from_local_paths(
+    text: str, place: tuple[str, str] | None
+) -> None:
     """An absolute path after a name is; all else is a file here."""
     assert _parse_remote_path(text) == place
 
@@ -359,7 +363,9 @@ def _link(name: str, target: str) -> tarfile.TarInfo:
     ],
     ids=["above", "around", "through a link"],
 )
-def test_an_archive_cannot_write_elsewhere(tmp_path: Path, members: list[tarfile.TarInfo]) -> None:
+def test_an_archive_cannot_write_outside_its_destination(
+    tmp_path: Path, members: list[tarfile.TarInfo]
+) -> None:
     """A path that leaves the place is refused, also one through a link."""
     file = io.BytesIO()
     with tarfile.open(fileobj=file, mode="w") as archive:
@@ -373,7 +379,7 @@ def test_an_archive_cannot_write_elsewhere(tmp_path: Path, members: list[tarfile
     assert not (tmp_path / "evil").exists()
 
 
-def test_what_is_here_is_replaced_and_not_written_through(tmp_path: Path) -> None:
+def test_unpacking_replaces_a_local_link_instead_of_following_it(tmp_path: Path) -> None:
     """A link that an earlier copy has left does not lead elsewhere; `FOLDER/.` is the folder."""
     other, inside = tmp_path / "other", tmp_path / "inside"
     other.write_text("mine")
@@ -392,7 +398,7 @@ def test_what_is_here_is_replaced_and_not_written_through(tmp_path: Path) -> Non
     assert (other.read_text(), (inside / "log").read_text()) == ("mine", "their")
 
 
-def test_an_explanation_leaves_no_problem_out() -> None:
+def test_an_explanation_lists_every_problem_once() -> None:
     """What neither waits nor restarts, and is not well, is told as well; nothing twice."""
     problem = "not published on node n1: port 80/tcp is taken by another program"
     service = a_service_view(problems=(problem,))
@@ -410,7 +416,7 @@ def test_an_explanation_says_why_slots_wait_once() -> None:
     assert lines == ["shop/web: 1 starting of 1", f"web.1: {pending.summary}", f"    {change}"]
 
 
-def test_services_that_the_file_lacks_are_told_and_those_left_out_are_not() -> None:
+def test_orphaned_services_are_reported_but_unselected_ones_are_not() -> None:
     """`up web` says nothing of the file's other services: they were not asked for."""
     err = io.StringIO()
     context = Context(CliSettings.load({}, {}), io.StringIO(), err)
@@ -436,7 +442,7 @@ def test_services_that_the_file_lacks_are_told_and_those_left_out_are_not() -> N
         ("", 0),
     ],
 )
-def test_what_the_cluster_refuses_is_told_with_its_place(
+def test_a_cluster_refusal_is_reported_with_its_file_position(
     tmp_path: Path, field: str, line: int
 ) -> None:
     """Only the cluster knows who else has an address, and only the file where it is written."""
@@ -455,12 +461,12 @@ def test_what_the_cluster_refuses_is_told_with_its_place(
     assert str(error).endswith("it is taken (take another)")
 
 
-def test_nouns_are_counted() -> None:
+def test_nouns_are_pluralized_by_count() -> None:
     """One of them is not several."""
     assert [pluralize(number, "task") for number in (0, 1, 2)] == ["0 tasks", "1 task", "2 tasks"]
 
 
-def test_a_slot_is_named_only_where_one_can_be() -> None:
+def test_a_slot_suffix_is_accepted_only_where_slots_apply() -> None:
     """`scale web.2=0` is not about all of `web`; a service may be called so."""
     given = argparse.Namespace(project_name="shop", files=None)
     context = Context(CliSettings.load({}, {}), io.StringIO(), io.StringIO())
@@ -478,7 +484,7 @@ def test_a_plan_says_how_many_tasks_an_update_replaces() -> None:
     assert lines == ["web: all 4 tasks are replaced, 1 at a time; first:"]
 
 
-def test_a_status_line_is_written_anew_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_status_line_is_redrawn_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     """In a pipe each text is a line, told once."""
     size = os.terminal_size((12, 24))
     monkeypatch.setattr("os.get_terminal_size", lambda _: size)
@@ -500,7 +506,7 @@ def test_a_status_line_is_written_anew_on_a_terminal(monkeypatch: pytest.MonkeyP
     assert shown == ["2 containers left\n1 left\n", f"{anew}2 container{anew}1 left{anew}"]
 
 
-def test_how_a_service_is_scaled_is_explained() -> None:
+def test_an_explanation_shows_autoscaling_targets_and_reasons() -> None:
     """With each target's numbers, and why it has more replicas than they ask for."""
     wishes = (
         ScalingWish("cpu_percent", 70, 35.25, 3),

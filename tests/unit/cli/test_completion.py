@@ -65,7 +65,7 @@ def test_bash_proposes_verbs_actions_and_their_options(
         assert _completed(script, *words) == proposed.split(), words
 
 
-def test_names_are_no_commands(
+def test_completion_omits_names_that_bash_would_execute(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Bash would run what stands in them when somebody presses Tab."""
@@ -75,7 +75,9 @@ def test_names_are_no_commands(
     assert capsys.readouterr().out.split("\n") == ["n1.example", "shop/data", ""]
 
 
-def test_bash_asks_for_names(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_bash_completion_gets_names_from_dray(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
     """Of the command itself, which gets all words before; files only where there are none."""
     assert main(["completion", "bash"], {}) == 0
     script = capsys.readouterr().out
@@ -112,7 +114,7 @@ def test_bash_asks_for_names(capsys: pytest.CaptureFixture[str], tmp_path: Path)
         ("", ""),
     ],
 )
-def test_what_a_word_may_be(line: str, kind: str) -> None:
+def test_completion_candidates_come_from_each_commands_parser(line: str, kind: str) -> None:
     """Each command's parser says it, so that new commands are completed as well."""
     assert kind_of_next_argument(line.split()) == kind
 

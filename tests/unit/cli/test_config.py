@@ -1,4 +1,4 @@
-"""`dray config` finds the file that is meant, and tells everything that is wrong with it."""
+"""`dray config` finds the Compose file and reports all of its errors."""
 
 from __future__ import annotations
 
@@ -56,7 +56,9 @@ def _request(
     ],
     ids=str,
 )
-def test_the_usual_file_is_found(files: tuple[str, ...], found: tuple[str, ...]) -> None:
+def test_the_nearest_default_compose_file_and_its_override_are_found(
+    files: tuple[str, ...], found: tuple[str, ...]
+) -> None:
     """The nearest folder with a file of a usual name is meant, with its override file."""
     assert _request(files=files).files == found
 
@@ -68,7 +70,7 @@ def test_no_file_is_a_usage_error() -> None:
     assert "-f" in caught.value.hint
 
 
-def test_named_files_win() -> None:
+def test_file_flags_override_the_variable_and_default_files() -> None:
     """Flags win over the variable, and it over what lies about; relative paths are completed."""
     lying = ("/a/b/compose.yaml",)
     variable = {"COMPOSE_FILE": "x.yaml:/y.yaml"}
@@ -100,14 +102,14 @@ def test_env_files_may_be_named_by_a_variable() -> None:
     assert _request(files=files).env_files is None
 
 
-def test_the_projects_folder_is_where_its_file_is() -> None:
+def test_default_files_are_searched_in_the_project_directory() -> None:
     """Without `-f` the usual names are looked for there."""
     files = ("/a/b/compose.yaml", "/a/b/sub/compose.yaml")
     request = _request("--project-directory", "sub", files=files)
     assert (request.files, request.project_directory) == (("/a/b/sub/compose.yaml",), "/a/b/sub")
 
 
-def test_a_file_may_come_by_standard_input() -> None:
+def test_a_compose_file_is_read_from_standard_input() -> None:
     """Relative paths in it start where the command runs."""
     request = _request("-f", "-")
     assert (request.files, request.project_directory) == (("/dev/stdin",), "/a/b")
@@ -116,7 +118,7 @@ def test_a_file_may_come_by_standard_input() -> None:
     assert shown.stdout == "web\n"
 
 
-def test_a_service_that_is_named_brings_its_profile() -> None:
+def test_naming_a_service_activates_its_profile() -> None:
     """As with `docker compose up SERVICE`."""
     text = "name: a\nservices: {web: {image: x}, debug: {image: x, profiles: [debug, more]}}"
     files = MemoryFiles({"/a/c.yaml": text.encode()})
@@ -126,7 +128,7 @@ def test_a_service_that_is_named_brings_its_profile() -> None:
         assert [service.name for service in loaded.project.services] == found
 
 
-def test_the_rest_of_the_request() -> None:
+def test_project_options_come_from_flags_or_compose_variables() -> None:
     """Names, folders, profiles and env files come from flags, or from Compose's variables."""
     request = _request(
         *("-f", "c", "-p", "shop", "--project-directory", "d", "--profile", "x"),
@@ -148,7 +150,7 @@ def test_the_rest_of_the_request() -> None:
     assert (request.project_directory, request.env_files) == (None, None)
 
 
-def test_a_good_file_is_shown(capsys: Capture, tmp_path: Path) -> None:
+def test_a_valid_file_is_printed_in_the_requested_format(capsys: Capture, tmp_path: Path) -> None:
     """The project is printed as YAML, as JSON, as names, or not at all."""
     path = tmp_path / "compose.yaml"
     path.write_text(_GOOD)
@@ -171,7 +173,7 @@ def test_a_good_file_is_shown(capsys: Capture, tmp_path: Path) -> None:
     assert capsys.readouterr().out == ""
 
 
-def test_everything_wrong_is_told_with_its_place(capsys: Capture, tmp_path: Path) -> None:
+def test_every_error_is_reported_with_its_position(capsys: Capture, tmp_path: Path) -> None:
     """Each problem is a line on standard error with file, line and column; the status is 1."""
     path = tmp_path / "compose.yaml"
     path.write_text(_BAD)
@@ -204,7 +206,7 @@ def test_quiet_refuses_what_up_refuses(tmp_path: Path, capsys: Capture) -> None:
     assert main(["up", "--dry-run", "-f", str(file)], {}) == ExitCode.REFUSED
 
 
-def test_quiet_says_only_what_is_in_the_way(tmp_path: Path, capsys: Capture) -> None:
+def test_quiet_prints_only_blocking_problems(tmp_path: Path, capsys: Capture) -> None:
     """A key without effect is for `--check`."""
     file = tmp_path / "compose.yaml"
     file.write_text(_GOOD + "    cpu_count: 2\n")

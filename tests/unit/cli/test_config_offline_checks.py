@@ -20,7 +20,7 @@ from dray.cli.base.exit_status import ExitCode
     ],
     ids=["service", "replicas", "config", "step"],
 )
-def test_limits(
+def test_exceeded_limits_are_refused_with_file_and_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], service: str, rest: str, cause: str
 ) -> None:
     """With the file and the line."""

@@ -1,4 +1,4 @@
-"""`dray config` shows what is asked for, and nothing but that."""
+"""The output options of `dray config`: lists, hashes, formats and checks."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def path(tmp_path: Path) -> str:
     return str(file)
 
 
-def test_one_list(path: str, capsys: Capture) -> None:
+def test_list_flags_print_one_name_per_line(path: str, capsys: Capture) -> None:
     """Services, images and volumes are printed one on a line."""
     base = ["config", "-f", path]
     environment = {"TAG": "1"}
@@ -49,7 +49,7 @@ def test_one_list(path: str, capsys: Capture) -> None:
         assert capsys.readouterr().out.splitlines() == lines
 
 
-def test_hashes(path: str, capsys: Capture) -> None:
+def test_a_service_hash_changes_only_with_its_definition(path: str, capsys: Capture) -> None:
     """A service's digest changes with what it is, and only then."""
     base = ["config", "-f", path, "--hash"]
 
@@ -66,7 +66,7 @@ def test_hashes(path: str, capsys: Capture) -> None:
     assert "there is no service 'none'" in capsys.readouterr().err
 
 
-def test_no_interpolation(path: str, capsys: Capture) -> None:
+def test_no_interpolate_prints_variables_as_written(path: str, capsys: Capture) -> None:
     """Variables are shown as they are written, and none is missed."""
     assert main(["config", "-f", path, "--no-interpolate"], {}) == ExitCode.CONVERGED
     shown = capsys.readouterr()
@@ -74,7 +74,7 @@ def test_no_interpolation(path: str, capsys: Capture) -> None:
     assert shown.err == ""
 
 
-def test_both_formats(path: str, capsys: Capture) -> None:
+def test_json_has_the_compose_shape_and_yaml_keeps_extensions(path: str, capsys: Capture) -> None:
     """JSON has the official shape; YAML keeps extensions. An unset variable is a warning."""
     assert main(["config", "-f", path, "--format", "json"], {}) == ExitCode.CONVERGED
     shown = capsys.readouterr()
@@ -87,7 +87,7 @@ def test_both_formats(path: str, capsys: Capture) -> None:
     assert yaml.safe_load(capsys.readouterr().out)["services"]["web"]["x-note"] == "kept"
 
 
-def test_check_tells_what_cannot_be_carried_out(path: str, capsys: Capture) -> None:
+def test_check_reports_every_unsupported_setting(path: str, capsys: Capture) -> None:
     """`--check` prints every refusal and the status says so; showing does not mind them."""
     assert main(["config", "-f", path, "--check"], {"TAG": "1"}) == ExitCode.REFUSED
     shown = capsys.readouterr()
@@ -99,7 +99,7 @@ def test_check_tells_what_cannot_be_carried_out(path: str, capsys: Capture) -> N
 
 
 @pytest.mark.parametrize("flags", [[], ["--check"]], ids=["shown", "checked"])
-def test_mistakes_of_every_stage_are_told(
+def test_errors_of_all_stages_are_reported_together(
     flags: list[str], tmp_path: Path, capsys: Capture
 ) -> None:
     """A key, a size, a reference and a restart policy are refused in one go, by place.
@@ -117,7 +117,7 @@ def test_mistakes_of_every_stage_are_told(
     assert places == ["5", "6", "7", "8", *(["9"] if flags else [])]
 
 
-def test_several_files(path: str, tmp_path: Path, capsys: Capture) -> None:
+def test_files_are_merged_in_the_given_order(path: str, tmp_path: Path, capsys: Capture) -> None:
     """Files are merged in the order they are named."""
     other = tmp_path / "other.yaml"
     other.write_text("services: {web: {image: mine}}\n")
@@ -125,7 +125,7 @@ def test_several_files(path: str, tmp_path: Path, capsys: Capture) -> None:
     assert capsys.readouterr().out.splitlines() == ["shop-api", "mine"]
 
 
-def test_what_is_printed_can_be_read_again(tmp_path: Path, capsys: Capture) -> None:
+def test_printed_config_loads_back_unchanged(tmp_path: Path, capsys: Capture) -> None:
     """Dollar signs and texts that look like numbers come back as they were."""
     path = tmp_path / "compose.yaml"
     path.write_text("services: {web: {image: x, command: ['$$A', '0o17', '1e3', '0440']}}\n")

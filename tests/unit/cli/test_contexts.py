@@ -63,7 +63,7 @@ def _home(tmp_path: Path) -> dict[str, str]:
         ({"context": ""}, {}, "", "127.0.0.1"),
     ],
 )
-def test_which_context_counts(
+def test_naming_another_cluster_bypasses_the_current_context(
     home: dict[str, str], flags: dict[str, str], variables: dict[str, str], name: str, host: str
 ) -> None:
     """Who names another cluster is without the context: its certificate is for its cluster."""
@@ -74,7 +74,9 @@ def test_which_context_counts(
     assert settings.problem is None
 
 
-def test_a_context_wins_over_the_file_and_gives_way_to_certificates(home: dict[str, str]) -> None:
+def test_a_context_overrides_the_file_and_yields_to_explicit_certificates(
+    home: dict[str, str],
+) -> None:
     """The three files of a certificate are never mixed."""
     config_directory(home).joinpath("cli.toml").write_text(
         'host = "a"\nformat = "json"\ntls_cert = "/c"\ntls_key = "/k"\ntls_ca = "/a"\n'
@@ -89,7 +91,7 @@ def test_a_context_wins_over_the_file_and_gives_way_to_certificates(home: dict[s
     assert settings.tls_cert == Path("/c2")
 
 
-def test_a_context_that_is_gone_stops_only_who_needs_it(
+def test_a_missing_context_fails_only_commands_that_need_it(
     home: dict[str, str], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """What mends it goes on to work."""
@@ -106,7 +108,7 @@ def test_a_context_that_is_gone_stops_only_who_needs_it(
 @pytest.mark.parametrize(
     "content", ["", "host = [", 'host = ["a:b"]\nends = 2026-01-01T00:00:00Z', "host = 5\nends = 5"]
 )
-def test_a_damaged_context_is_told(
+def test_a_damaged_context_is_reported_and_can_be_removed(
     home: dict[str, str], capsys: pytest.CaptureFixture[str], content: str
 ) -> None:
     """The list still has the others, and the damaged one can be removed."""
@@ -150,7 +152,7 @@ def test_contexts_are_listed_chosen_and_removed(
     assert ContextStore(config_directory(home)).list_names() == ["one"]
 
 
-def test_a_key_is_for_its_owner_alone(home: dict[str, str]) -> None:
+def test_a_context_key_is_readable_only_by_its_owner(home: dict[str, str]) -> None:
     """A context is replaced as a whole, and nothing else is left."""
     contexts = ContextStore(config_directory(home))
     saved = contexts.save(a_context("one", "a"), **FILES | {"private_key": b"other"})
@@ -165,7 +167,7 @@ def test_a_key_is_for_its_owner_alone(home: dict[str, str]) -> None:
     assert len(list(saved.directory.iterdir())) == 5  # with the previous certificate
 
 
-def test_a_cluster_that_has_moved_is_asked_where_it_is(
+def test_a_context_is_renewed_at_an_explicitly_given_address(
     home: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Who names its new address renews the context there, and not where it was."""
@@ -182,7 +184,7 @@ def test_a_cluster_that_has_moved_is_asked_where_it_is(
 
 
 @pytest.mark.parametrize("name", ["", "..", "a/b", ".hidden", "-x", "a" * 129, "ä"])
-def test_names_that_cannot_be(home: dict[str, str], name: str) -> None:
+def test_invalid_context_names_are_refused(home: dict[str, str], name: str) -> None:
     """A name is one folder of the contexts."""
     with pytest.raises(UsageError):
         ContextStore(config_directory(home)).save(a_context(name, "a"), **FILES)
@@ -190,7 +192,7 @@ def test_names_that_cannot_be(home: dict[str, str], name: str) -> None:
         ContextStore(config_directory(home)).read(name)
 
 
-def test_a_place_that_cannot_be_written_is_found_before(tmp_path: Path) -> None:
+def test_an_unwritable_directory_is_detected_before_the_token_is_spent(tmp_path: Path) -> None:
     """A token is good for one login; it is not spent for nothing."""
     file = tmp_path / "file"
     file.touch()
@@ -225,7 +227,7 @@ def test_a_renewal_is_tried_once_an_hour(
     assert [words[-3:] for words in begun] == [["context", "renew", "one"]] * 2
 
 
-def test_a_long_command_connects_again_with_what_was_renewed(home: dict[str, str]) -> None:
+def test_a_long_command_reconnects_with_the_renewed_certificate(home: dict[str, str]) -> None:
     """And goes on at the scheduler that is its turn."""
     context = Context(CliSettings.load({}, home), io.StringIO(), io.StringIO())
     assert context.settings.context is not None

@@ -41,14 +41,14 @@ def test_patterns_are_those_of_dockerignore(path: str, *, is_taken: bool) -> Non
     assert SOURCE.applies_to(path) is is_taken
 
 
-def test_only_what_is_included_counts() -> None:
+def test_a_watch_rule_matches_only_included_paths() -> None:
     """Also in folders below."""
     rule = WatchRule("web", "/shop", "sync", "/app", include=("src/**/*.p[yx]",))
     assert rule.applies_to("/shop/src/a/b.py")
     assert not rule.applies_to("/shop/src/a/b.js")
 
 
-def test_changes_become_work() -> None:
+def test_file_changes_map_to_actions_per_service() -> None:
     """Of each service; files keep their places below the target."""
     rules = (
         SOURCE,
@@ -86,7 +86,7 @@ def test_a_volume_is_never_removed_from_a_container() -> None:
     assert plan_actions(gone, rules)["web"].paths_to_remove == {"/app/public/uploads/a", "/app/b"}
 
 
-def test_rules_come_from_the_file() -> None:
+def test_watch_rules_are_parsed_for_the_selected_services() -> None:
     """Of the services that are named, or of all that have any."""
     watch = [{"path": "/shop/src", "action": "sync", "target": "/app", "initial_sync": True}]
     web = {"develop": {"watch": watch}, "volumes": [{"type": "volume", "target": "/data"}]}
@@ -120,7 +120,7 @@ class Copying:
         self.taken.append((options.target, len([piece async for piece in archive])))
 
 
-async def test_a_container_gets_what_it_has_missed() -> None:
+async def test_a_container_gets_missed_changes_at_the_next_poll() -> None:
     """With the next look, and is told about once; then only changes."""
     client: Any = Copying()
     said: list[str] = []
@@ -135,7 +135,7 @@ async def test_a_container_gets_what_it_has_missed() -> None:
     assert said == [updated, "web.1: the node is away", updated]
 
 
-def test_what_changed_its_kind_is_removed_before_the_copy() -> None:
+def test_a_path_that_changed_type_is_removed_before_the_copy() -> None:
     """A directory became a file and a file a directory; other removals follow the copy."""
     work = WatchActions(files_to_copy={"/app/a": "a", "/app/b/new": "new", "/app/c": "c"})
     work.paths_to_remove = {"/app/a/old", "/app/b", "/app/d"}

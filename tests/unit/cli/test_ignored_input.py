@@ -22,20 +22,20 @@ def check(tmp_path, monkeypatch, capsys):
 
 
 @pytest.mark.parametrize("key", ["x-drey", "x-dary", "x-Dray", "x_dray", "dray", "x-dray.ingress"])
-def test_near_miss_of_x_dray(check, key):
+def test_a_misspelled_x_dray_gets_a_suggestion(check, key):
     """It gets a suggestion at the top level and in a service."""
     assert "did you mean 'x-dray'?" in check(f"{key}: {{}}\n{WEB}")
     assert "did you mean 'x-dray'?" in check(f"services: {{web: {{image: x, {key}: {{}}}}}}")
 
 
 @pytest.mark.parametrize("key", ["x-port", "x-prots", "x_ports"])
-def test_near_miss_of_x_ports(check, key):
+def test_a_misspelled_x_ports_gets_a_suggestion(check, key):
     """It gets a suggestion in a service."""
     assert "did you mean 'x-ports'?" in check(f"services: {{web: {{image: x, {key}: []}}}}")
 
 
 @pytest.mark.parametrize("line", ["x-port: 80", "x-ray: 1", "x-drays: &a {}", "x-dray-base: {}"])
-def test_other_extensions_pass(check, line):
+def test_unrelated_extensions_get_no_warning(check, line):
     """Anchors and other tools' keys are no typos."""
     assert check(f"{line}\n{WEB}") == ""
 
@@ -49,13 +49,13 @@ def test_ignored_variables_are_named(check):
     assert "hunter2" not in check(WEB, "COMPOSE_OTHER=hunter2")
 
 
-def test_used_variables_pass(check):
+def test_used_variables_get_no_warning(check):
     """They are interpolated, passed on, applied or switched off."""
     text = "services: {web: {image: $COMPOSE_A, environment: [COMPOSE_B]}}"
     assert check(text, "COMPOSE_A=a\nCOMPOSE_B=b\nCOMPOSE_MENU=0", COMPOSE_ANSI="never") == ""
 
 
-def test_directory_entered_through_a_link(check, tmp_path):
+def test_a_symlinked_project_directory_gets_a_name_warning(check, tmp_path):
     """Compose would name the project after the link, unless the file names it."""
     link = tmp_path / "current"
     link.symlink_to(tmp_path)

@@ -1,4 +1,4 @@
-"""`dray logs -f` goes on where it was when the stream breaks."""
+"""`dray logs -f` resumes after a broken stream."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Breaking:
 @pytest.mark.parametrize(
     ("tail", "lines", "rest_tail"), [("0", 0, None), ("5", 0, 5), ("5", 1, None)]
 )
-def test_what_is_asked_for_after_a_break(
+def test_a_broken_log_stream_resumes_where_it_stopped(
     monkeypatch: pytest.MonkeyPatch, tail: str, lines: int, rest_tail: int | None
 ) -> None:
     """The last lines as long as none came; then what is left; of a tail of 0 all since it began."""

@@ -1,4 +1,4 @@
-"""A machine's node is changed through whichever access its own cluster accepts."""
+"""The local node is changed with whichever credentials its cluster accepts."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Cluster:
     ],
     ids=["daemon's", "removed", "person's", "daemon's is away", "another cluster", "nobody"],
 )
-async def test_who_may_change_the_node(
+async def test_a_node_change_tries_the_daemons_credentials_first(
     clusters: dict[HostPort, Cluster],
     tried: list[HostPort | None],
     monkeypatch: pytest.MonkeyPatch,

@@ -1,4 +1,4 @@
-"""Flags, settings and functions that came after the first release's format stay as well.
+"""Flags, settings and functions added since the first release stay available.
 
 `python -m tests.unit.cli.test_public_api` notes what is offered now. Only add to `offered.json`.
 """

@@ -1,4 +1,4 @@
-"""`dray cluster rebalance` waits for the moves that it began, and reads parts of the day."""
+"""`dray cluster rebalance` waits for its moves and parses time windows."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def _fields(run):
     return {name: getattr(run, name) for name in RebalanceRun.__dataclass_fields__}
 
 
-def test_progress_is_told_until_the_end(monkeypatch):
+def test_rebalance_prints_progress_until_its_own_run_finishes(monkeypatch):
     """The last run of somebody else is not ours; what came of it is the result."""
     move = PlannedAction(PlannedActionKind.MOVE, a_slot(), "n1", "n2")
     going = RebalanceRun(**{**_fields(MINE), "moved": 2, "moves": (move,)})
@@ -65,7 +65,7 @@ def test_progress_is_told_until_the_end(monkeypatch):
     assert "2 tasks moved, 1 still moving" in err
 
 
-def test_what_stayed_is_another_status(monkeypatch):
+def test_an_incomplete_rebalance_has_a_distinct_exit_code(monkeypatch):
     """As for a deployment that was put back; so is the end of the time to wait."""
     assert finished(monkeypatch, ended(failed=1))[0] is ExitCode.ROLLED_BACK
     assert finished(monkeypatch, MINE, OTHER)[0] is ExitCode.REFUSED
@@ -75,14 +75,14 @@ def test_what_stayed_is_another_status(monkeypatch):
 @pytest.mark.parametrize(
     "text", ["2-5", "02:00-02:00", "24:00-05:00", "02:60-05:00", "٠٢:00-05:00"]
 )
-def test_what_is_no_part_of_a_day(text):
+def test_an_invalid_time_window_is_refused(text):
     """It is refused before anything is sent."""
     given = argparse.Namespace(automatic="on", between=text)
     with pytest.raises(UsageError, match="is not a time of day"):
         rebalance._parse_automatic_settings(given, RebalanceGoal.EVEN)
 
 
-def test_a_part_of_the_day_may_go_over_midnight():
+def test_a_time_window_may_span_midnight():
     """It is told in minutes."""
     given = argparse.Namespace(automatic="suggest", between="23:30-4:05")
     found = rebalance._parse_automatic_settings(given, RebalanceGoal.COMPACT)

@@ -50,7 +50,7 @@ def test_destinations_of_ssh_are_accepted(text):
 
 
 @pytest.mark.parametrize("text", ["", "-v", "ann@-v", "ssh://-v", "n1:22", "n1 n2", "n1\n", "a;b"])
-def test_other_texts_are_not_destinations(text):
+def test_invalid_ssh_destinations_are_refused(text):
     """In particular what ssh could read as an option."""
     with pytest.raises(UsageError):
         validate_destination(text)
@@ -106,7 +106,7 @@ def test_packages_are_those_of_the_distribution():
     assert facts.list_install_arguments(["ubuntu"], programs)[:2] == ("apt", "dockerd=docker.io")
 
 
-def test_membership_is_read():
+def test_a_half_joined_host_has_cluster_state_but_is_no_member():
     """An unfinished host is no member, but is not free either."""
     identity = '{"version": 1, "node_id": "abc", "life": 2, "cluster_id": "xyz"}'
     member = make_facts(files="/etc/dray/node.toml", identity=identity)

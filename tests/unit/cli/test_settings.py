@@ -26,7 +26,7 @@ def _file(home: dict[str, str], content: str) -> Path:
     return path
 
 
-def test_defaults(home: dict[str, str]) -> None:
+def test_default_settings_point_to_the_local_scheduler(home: dict[str, str]) -> None:
     """Without anything said, this machine's scheduler is meant."""
     settings = CliSettings.load({}, home)
     assert settings.hosts == (HostPort("127.0.0.1", API_PORT),)
@@ -36,7 +36,7 @@ def test_defaults(home: dict[str, str]) -> None:
     assert settings.tls_files is None
 
 
-def test_later_sources_win(home: dict[str, str]) -> None:
+def test_flags_override_variables_and_variables_override_the_file(home: dict[str, str]) -> None:
     """The file gives way to variables, and they to flags."""
     _file(home, 'host = ["a:1", "b"]\nformat = "yaml"\ninsecure = true\n')
     settings = CliSettings.load({}, home)
@@ -52,19 +52,19 @@ def test_later_sources_win(home: dict[str, str]) -> None:
     assert (settings.output_format, settings.insecure) == (OutputFormat.TABLE, True)
 
 
-def test_an_empty_variable_says_nothing(home: dict[str, str]) -> None:
+def test_an_empty_variable_counts_as_unset(home: dict[str, str]) -> None:
     """`DRAY_HOST=` is the same as none."""
     assert CliSettings.load({}, home | {"DRAY_HOST": "", "NO_COLOR": ""}).is_color
 
 
-def test_no_color_is_heard(home: dict[str, str]) -> None:
+def test_no_color_disables_colours(home: dict[str, str]) -> None:
     """Any value of NO_COLOR switches colours off."""
     assert not CliSettings.load({}, home | {"NO_COLOR": "0"}).is_color
     assert not CliSettings.load({"no_color": True}, home).is_color
     assert CliSettings.load({"no_color": False}, home).is_color
 
 
-def test_tls_files_come_together(home: dict[str, str]) -> None:
+def test_an_incomplete_set_of_tls_files_is_an_error(home: dict[str, str]) -> None:
     """Three files make mutual TLS; fewer are an error that names what is missing."""
     variables = {"DRAY_TLS_CERT": "/c", "DRAY_TLS_KEY": "/k", "DRAY_TLS_CA": "/a"}
     settings = CliSettings.load({}, home | variables)

@@ -21,7 +21,7 @@ CURRENT = edit_taints((), ["gpu=a100:NoSchedule", "gpu:NoExecute"])
         ("gpu=a100:NoSchedule-", "gpu:NoExecute"),
     ],
 )
-def test_edits(edit: str, expected: str) -> None:
+def test_taint_edits_replace_or_remove_matching_taints(edit: str, expected: str) -> None:
     """A taint replaces the one with the same key and effect; a removal takes those that match."""
     assert " ".join(map(format_taint, edit_taints(CURRENT, [edit]))) == expected
 

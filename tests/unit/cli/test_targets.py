@@ -55,7 +55,7 @@ def test_a_project_is_found_by_the_flags_it_was_started_with(folder: Path, verb:
     assert project_from_flags(given, _context()) == "shop"
 
 
-def test_a_project_is_meant_only_if_something_says_so(
+def test_a_project_is_selected_only_when_explicitly_named(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`ps` alone lists all projects, also beside a Compose file; a profile names none."""

@@ -1,4 +1,4 @@
-"""Waiting ends when it should, with the status that tells the truth."""
+"""Waiting for a deployment stops at the right time, with the right exit code."""
 
 from __future__ import annotations
 
@@ -48,7 +48,9 @@ def _outcome(*services: Service, wanted: dict[str, int] | None = None) -> WaitOu
         (a_service_view("db", revision=2, is_converged=True), WaitOutcome.PENDING),
     ],
 )
-def test_what_becomes_of_one_service(service: Service, outcome: WaitOutcome) -> None:
+def test_a_service_is_done_when_this_or_a_newer_revision_converges(
+    service: Service, outcome: WaitOutcome
+) -> None:
     """It is so when this revision or a newer one has converged."""
     assert _outcome(service) is outcome
 
@@ -72,7 +74,7 @@ def by_degrees(status: CanaryStatus) -> Service:
     return replace(found, record=record, rollout=replace(found.rollout, canary=status))
 
 
-def test_what_goes_on_by_hand_alone_is_not_waited_for() -> None:
+def test_an_update_awaiting_manual_promotion_is_not_waited_for() -> None:
     """But by who has just said that it is to go on. The pauses between steps come on top."""
     held, moved = CanaryStatus(1, 2, is_held=True), CanaryStatus(2, 2, 100)
     assert _outcome(by_degrees(held)) is _outcome(by_degrees(moved)) is WaitOutcome.CONVERGED
@@ -86,7 +88,7 @@ def test_what_goes_on_by_hand_alone_is_not_waited_for() -> None:
     assert progress.total_canary_pause_s() == 120.0
 
 
-def test_the_block_has_the_requests_of_each_revision() -> None:
+def test_only_the_live_display_shows_requests_per_revision() -> None:
     """Lines do not: there would be one a second."""
     status = CanaryStatus(1, 2, 5, old_requests=950, old_errors=1, new_requests=50, new_errors=3)
     progress = RolloutTracker({"web": 2})
@@ -98,7 +100,7 @@ def test_the_block_has_the_requests_of_each_revision() -> None:
     )
 
 
-def test_all_services_count() -> None:
+def test_the_wait_lasts_until_every_service_has_an_outcome() -> None:
     """One that is not there yet keeps the rest waiting; a failure tells once the others ended."""
     wanted = {"web": 1, "db": 1}
     web = a_service_view(is_converged=True)
@@ -131,7 +133,7 @@ def test_a_job_that_has_failed_is_waited_for_no_longer() -> None:
     assert _outcome(replace(a_failed_job(), desired=2), wanted=wanted) is WaitOutcome.PENDING
 
 
-def test_who_waits_for_a_failed_job_is_waited_for_no_longer() -> None:
+def test_dependents_of_a_failed_job_are_not_waited_for() -> None:
     """What depends on its end, and what depends on that, cannot start; others are waited for."""
     wanted = {"job": 1, "web": 1, "proxy": 1, "db": 1}
 
@@ -171,7 +173,7 @@ def test_a_canary_step_with_all_traffic_is_not_the_end() -> None:
     )
 
 
-def test_news_are_told_once() -> None:
+def test_unchanged_progress_is_printed_once() -> None:
     """A service that stands as before gives no line."""
     progress = RolloutTracker({"web": 1})
     change = ObjectChange(service=a_service_view())
@@ -181,7 +183,7 @@ def test_news_are_told_once() -> None:
     assert progress.apply_changes([done]) == ["web: converged, 1 starting"]
 
 
-def test_problems_are_those_of_what_is_not_so() -> None:
+def test_problems_are_listed_for_unconverged_services() -> None:
     """They are what the person reads when the time is over."""
     progress = RolloutTracker({"web": 1, "db": 1})
     progress.apply_changes(
@@ -195,7 +197,7 @@ def test_problems_are_those_of_what_is_not_so() -> None:
     assert progress.problem_lines() == []
 
 
-def test_how_each_service_stands() -> None:
+def test_a_progress_line_shows_what_blocks_the_service() -> None:
     """What blocks a service is in its line at once, not only when the wait is over."""
     progress = RolloutTracker({"web": 1, "db": 1})
     blocked = a_service_view(problems=("no node has a GPU",))
@@ -213,7 +215,7 @@ def test_how_each_service_stands() -> None:
     )
 
 
-def test_what_became_of_a_rollout_is_told_with_the_reason() -> None:
+def test_a_failed_rollout_is_reported_with_its_reason() -> None:
     """Not that it is not so yet: it never will be."""
     progress = RolloutTracker({"web": 2})
     failed = a_service_view(revision=2, rollout=RolloutState.PAUSED)
@@ -226,7 +228,7 @@ def test_what_became_of_a_rollout_is_told_with_the_reason() -> None:
     assert progress.unconverged_services() == ["web"]
 
 
-def test_the_same_problem_with_another_port_is_no_news() -> None:
+def test_an_error_that_differs_only_by_port_is_not_reprinted() -> None:
     """Each try of a pull comes from another port of the node."""
     progress = RolloutTracker({"web": 1})
     tries = [
@@ -236,7 +238,7 @@ def test_the_same_problem_with_another_port_is_no_news() -> None:
     assert [len(progress.apply_changes([ObjectChange(service=each)])) for each in tries] == [1, 0]
 
 
-def test_a_pull_is_told_once_and_moves_on_a_terminal() -> None:
+def test_pull_progress_updates_live_only_on_a_terminal() -> None:
     """A pipe gets a line when it begins and when it is over; a terminal sees the amount grow."""
     progress = RolloutTracker({"web": 1})
     pulls = [
@@ -255,7 +257,7 @@ def test_a_pull_is_told_once_and_moves_on_a_terminal() -> None:
     assert drawn == [f"pulling {pull}" for pull in pulls]
 
 
-def test_time_that_is_waited_for_is_told() -> None:
+def test_the_remaining_wait_time_is_shown() -> None:
     """All run and only time is missing: the line says so, and on a terminal how much is left."""
     progress = RolloutTracker({"web": 1})
     watched = replace(a_service_view(), watched_until_unix_s=NOW_S + 2.3)
@@ -268,7 +270,7 @@ def test_time_that_is_waited_for_is_told() -> None:
     assert format_progress_cells(web, NOW_S + 3)[-1] == "1 starting, watched for 5 s"
 
 
-def test_what_is_wrong_beside_a_service_that_is_so_is_told() -> None:
+def test_problems_of_a_converged_service_are_still_reported() -> None:
     """A port that one node cannot open is no failure, and no secret."""
     progress = RolloutTracker({"web": 1, "db": 1})
     told = ("not published on node n1: port 80/tcp is taken by another program",)
@@ -309,7 +311,7 @@ def test_ports_that_are_taken_over_later_are_not_waited_for(
     assert progress.outcome() is outcome
 
 
-def test_an_update_is_told_by_what_is_updated() -> None:
+def test_update_progress_counts_updated_replicas() -> None:
     """All replicas run all the time; how many of the old ones are left is what matters."""
     service = a_service_view(revision=2, state=SlotState.RUNNING)
     rollout = Rollout(RolloutState.RUNNING, 1, 2, updated=2, total=4)
@@ -322,7 +324,7 @@ def test_an_update_is_told_by_what_is_updated() -> None:
     assert (standing.ready_slots, standing.desired_slots) == (2, 4)
 
 
-def test_a_service_that_ends_again_and_again_is_told() -> None:
+def test_a_service_that_keeps_exiting_is_reported() -> None:
     """A job in a file with `deploy:` runs forever unless it says otherwise."""
     service = a_service_view(state=SlotState.COMPLETED)
     progress = RolloutTracker({"web": 1})
@@ -334,7 +336,7 @@ def test_a_service_that_ends_again_and_again_is_told() -> None:
     assert progress.apply_changes([ObjectChange(service=working)]) == ["web: 1 completed of 1"]
 
 
-def test_what_is_done_makes_room_on_a_small_terminal() -> None:
+def test_a_small_terminal_hides_finished_services_first() -> None:
     """Services that are waited for keep their lines, and long reasons are folded and cut."""
     names = [f"s{number}" for number in range(9)]
     progress = RolloutTracker(dict.fromkeys([*names, "web"], 1))

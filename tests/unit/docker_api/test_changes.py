@@ -35,12 +35,14 @@ STACK = {"com.docker.stack.namespace": "shop"}
         ("web", None, ProjectKey(STANDALONE_SERVICES_PROJECT, "web")),
     ],
 )
-def test_places(name: str, labels: dict[str, str] | None, place: ProjectKey) -> None:
+def test_the_stack_label_determines_the_project(
+    name: str, labels: dict[str, str] | None, place: ProjectKey
+) -> None:
     """The label of the stack decides."""
     assert parse_project_key({"Name": name, "Labels": labels}) == place
 
 
-def test_networks_secrets_and_configs() -> None:
+def test_networks_secrets_and_configs_are_stored_without_the_stack_label() -> None:
     """The label of the stack is not stored: it says what the project's name says."""
     ipam = {"Config": [{"Subnet": "10.9.0.0/24"}, {"Subnet": ""}]}
     asked = {"Name": "shop_back", "Driver": "overlay", "Internal": True, "IPAM": ipam}
@@ -63,7 +65,7 @@ def test_networks_secrets_and_configs() -> None:
             parse_secret(wrong)
 
 
-def test_nodes() -> None:
+def test_a_node_update_changes_only_differing_fields() -> None:
     """Only what differs is changed; a role is no matter of the cluster's."""
     node = a_node(1, labels={"keep": "1", "change": "1", "gone": "1"})
     labels = {"keep": "1", "change": "2", "new": ""}
@@ -86,7 +88,9 @@ def test_nodes() -> None:
     ],
     ids=["password", "token", "nothing"],
 )
-def test_credentials(told: dict[str, str], entry: dict[str, str] | None) -> None:
+def test_registry_auth_is_converted_to_docker_config_entries(
+    told: dict[str, str], entry: dict[str, str] | None
+) -> None:
     """They reach the nodes in the form of Docker's own file, for the image's registry."""
     header = base64.urlsafe_b64encode(json.dumps(told).encode()).decode().rstrip("=")
     found = parse_registry_auth_header(header, "r.example:5000/web:1")

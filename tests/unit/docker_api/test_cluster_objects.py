@@ -1,4 +1,4 @@
-"""Nodes, networks, secrets and configs are told as those of a Swarm."""
+"""Nodes, networks, secrets and configs are reported in Swarm's format."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def a_manager(number: int) -> Node:
     return replace(node, record=replace(node.record, is_manager=True))
 
 
-def test_a_node() -> None:
+def test_a_node_is_reported_in_swarm_format() -> None:
     """What `docker node ls` and constraints look at."""
     drained = replace(a_view(1), record=replace(a_view(1).record, availability=Availability.DRAIN))
     manager, worker = build_node_entries([drained, a_view(2)], {node_id(1): True})
@@ -96,7 +96,7 @@ def test_a_node_is_down_only_when_it_is_known_to_be(condition: NodeCondition, st
     assert entry.json["Status"]["State"] == state
 
 
-def test_each_network_secret_and_config_is_told_once() -> None:
+def test_each_network_secret_and_config_is_listed_once() -> None:
     """By the project that made it, with the label of its stack."""
     own = ProjectSpec(
         "shop",

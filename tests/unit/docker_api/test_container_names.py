@@ -39,7 +39,7 @@ def asked(filters: object) -> dict[str, list[str]]:
         *("^shop_", "^/shop_web", "my_shop_Db", "^my_proxy", "^web", "other_web"),
     ],
 )
-def test_the_same_tasks_as_in_a_swarm(name: str) -> None:
+def test_a_name_filter_finds_the_same_tasks_as_in_swarm(name: str) -> None:
     """A container of `docker compose` with a similar name is found no more often than before."""
     patterns = json.loads(asked({"name": [name]})["filters"][0])["name"]
 
@@ -55,7 +55,7 @@ def test_the_same_tasks_as_in_a_swarm(name: str) -> None:
     assert matches("shop-web-1", *patterns) == matches("shop-web-1", name)
 
 
-def test_the_rest_of_the_query_stays() -> None:
+def test_rewriting_a_name_filter_keeps_the_rest_of_the_query() -> None:
     """Filters come as lists or, from the `docker` command, as mappings."""
     query = asked({"name": {"shop_web": True}, "status": {"running": True}})
     assert query["all"] == ["1"]
@@ -72,7 +72,7 @@ def test_the_rest_of_the_query_stays() -> None:
         '/images/json?filters={"name":["a_b"]}',
     ],
 )
-def test_anything_else_goes_on_as_it_came(uri: str) -> None:
+def test_other_queries_are_forwarded_unchanged(uri: str) -> None:
     """Also what the engine will refuse."""
     assert add_dray_name_filters(uri) == uri
 

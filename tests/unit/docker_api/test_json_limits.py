@@ -14,7 +14,7 @@ from dray.errors import InvalidRequest
 DEEP = b"[" * 200_000
 
 
-def test_filters_bodies_and_credentials() -> None:
+def test_deeply_nested_json_is_refused_in_filters_bodies_and_credentials() -> None:
     """Python's parser raises a `RecursionError`, which is no `ValueError`."""
     with pytest.raises(InvalidRequest, match="invalid filter"):
         parse_filters(DEEP.decode())
@@ -24,7 +24,7 @@ def test_filters_bodies_and_credentials() -> None:
         parse_registry_auth_header(base64.urlsafe_b64encode(DEEP).decode(), "web:1")
 
 
-def test_half_of_a_surrogate_pair() -> None:
+def test_a_lone_surrogate_is_refused() -> None:
     """JSON can spell it, and UTF-8 cannot. A whole pair is a character like any other."""
     with pytest.raises(InvalidRequest, match="invalid filter"):
         parse_filters(r'{"name": ["\ud800"]}')

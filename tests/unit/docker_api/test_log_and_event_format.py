@@ -37,7 +37,7 @@ LINE = LogLine(task_id(1), a_slot(), 1, 1_700_000_000_000_000_005, LogStream.STD
     ],
     ids=["framed", "terminal", "not asked for", "time", "details"],
 )
-def test_log_lines(how: LogFormat, text: bytes) -> None:
+def test_log_lines_are_encoded_with_their_bytes_unchanged(how: LogFormat, text: bytes) -> None:
     """Bytes stay as they were written."""
     assert encode_log_line(LINE, how, "n", "s") == text
 
@@ -60,7 +60,7 @@ def an_event(kind: EventKind, subject: str, reason: str) -> Event:
     ],
     ids=lambda value: value.reason if isinstance(value, Event) else "",
 )
-def test_events(event: Event, told: str | None) -> None:
+def test_only_service_and_node_events_become_swarm_events(event: Event, told: str | None) -> None:
     """Swarm tells of services and nodes, not of tasks."""
     message = event_to_json(event, {"n1": node_id(1)})
     assert (message and message["Action"]) == told
@@ -86,7 +86,7 @@ def test_events(event: Event, told: str | None) -> None:
     ],
     ids=str,
 )
-def test_filters_of_events(
+def test_event_filters_select_swarm_or_engine_events(
     filters: dict[str, list[str]], of_swarm: bool, of_engine: bool, has_event: bool
 ) -> None:
     """Each side is asked only for what it can tell."""

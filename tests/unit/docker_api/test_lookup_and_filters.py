@@ -36,7 +36,9 @@ AGENT = Entry("abd2", "ops_agent", {}, {"label": {"a": "1"}, "mode": "global"})
     ],
     ids=str,
 )
-def test_filters(filters: dict[str, object], names: list[str]) -> None:
+def test_filters_combine_with_and_and_their_values_with_or(
+    filters: dict[str, object], names: list[str]
+) -> None:
     """Several filters hold together, several values of one are a choice, but for labels."""
     found = filter_entries("service", [WEB, AGENT], parse_filters(json.dumps(filters)))
     assert [entry.name for entry in found] == names
@@ -101,7 +103,9 @@ def test_one_object_is_found_by_id_name_or_the_beginning_of_an_id() -> None:
     ],
     ids=str,
 )
-def test_filters_that_differ_by_kind(kind: str, filters: dict[str, object], is_found: bool) -> None:
+def test_each_object_kind_follows_dockers_filter_rules(
+    kind: str, filters: dict[str, object], is_found: bool
+) -> None:
     """Each kind of object follows Docker's rules for it."""
     values = {"role": "manager", "desired-state": "running", "dangling": "false"}
     entry = Entry("abc", "web", {}, values | {"_up-to-date": "true", "label": {"a": "1"}})

@@ -1,4 +1,4 @@
-"""An update by Docker's API keeps what that API cannot say."""
+"""An update through Docker's API keeps settings that the API cannot express."""
 
 from __future__ import annotations
 

@@ -20,6 +20,8 @@ OUTER, INNER = "a" * 64, "b" * 64
     ],
     ids=["none", "systemd", "v1", "nested", "podman"],
 )
-def test_containers_of_a_process(groups: str, found: list[str]) -> None:
+def test_container_ids_are_parsed_from_cgroups_innermost_first(
+    groups: str, found: list[str]
+) -> None:
     """The innermost comes first, each once."""
     assert parse_cgroup_container_ids(groups) == found

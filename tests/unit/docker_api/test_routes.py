@@ -1,4 +1,4 @@
-"""Each call of Docker's API goes to whoever can answer it."""
+"""Each Docker API call is routed to the cluster or to the local engine."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from dray.errors import InvalidRequest
         ("POST", "/v1.44/services/a/update?version=7", ClusterEndpoint.SERVICE_UPDATE, "a"),
     ],
 )
-def test_what_is_swarms_goes_to_the_cluster(
+def test_swarm_calls_are_routed_to_the_cluster(
     method: str, uri: str, call: ClusterEndpoint, name: str
 ) -> None:
     """With and without a version, and with the name that the path holds."""
@@ -46,13 +46,13 @@ def test_what_is_swarms_goes_to_the_cluster(
         ("OPTIONS", "*"),
     ],
 )
-def test_everything_else_is_the_engines(method: str, uri: str) -> None:
+def test_other_calls_are_routed_to_the_engine(method: str, uri: str) -> None:
     """Also what is in no version of the API: the engine says so."""
     found = route_request(method, uri)
     assert (found.endpoint, found.unsupported_hint, found.uri) == (None, "", uri)
 
 
-def test_what_is_missing_names_the_way_to_do_it() -> None:
+def test_an_unsupported_call_names_an_alternative() -> None:
     """Nobody is left with a refusal alone."""
     found = route_request("POST", "/v1.41/swarm/init")
     assert found.endpoint is None

@@ -1,4 +1,4 @@
-"""What Docker's programs ask of a service is what a Compose file would say, and back again."""
+"""Docker API service specs convert to the model and back."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def asked(change: Callable[[dict[str, Any]], object]) -> dict[str, Any]:
     return spec
 
 
-def test_a_service_comes_back_as_it_was_told() -> None:
+def test_a_service_spec_round_trips() -> None:
     """Reading and writing are each other's inverse, in all that Docker has words for."""
     found = parse_service_request("web", SPEC, NAMES, KNOWN)
     (warning,) = found.warnings  # it starts first, and has a volume
@@ -53,7 +53,7 @@ def test_a_service_comes_back_as_it_was_told() -> None:
     assert replace(found.project, services=()) == ProjectSpec("shop")
 
 
-def test_what_is_not_asked_for_stays() -> None:
+def test_an_image_update_keeps_dray_only_settings() -> None:
     """A change of the image keeps what Docker has no words for."""
     own = replace(WHOLE, dray=ServiceExtensions(priority=5))
     assert apply_service_changes(own, SPEC, NAMES, KNOWN).service == own
@@ -65,7 +65,7 @@ def test_what_is_not_asked_for_stays() -> None:
     assert replace(found.task, container=replace(found.task.container, image=image)) == own.task
 
 
-def test_zeros_are_nothing_said() -> None:
+def test_go_zero_values_count_as_unset() -> None:
     """Go's programs send them for everything that they leave out."""
     spec = asked(
         lambda spec: spec["TaskTemplate"]["ContainerSpec"].update(
@@ -77,7 +77,7 @@ def test_zeros_are_nothing_said() -> None:
     assert (container.limits.ulimits, container.configs, container.security.cap_add) == ((), (), ())
 
 
-def test_a_service_with_an_image_alone() -> None:
+def test_a_service_with_only_an_image_gets_swarm_defaults() -> None:
     """It runs once, on no network, and is started again forever, as in a Swarm."""
     found = parse_service_request(
         "api", BARE, ProjectResources.from_spec(ProjectSpec(STANDALONE_SERVICES_PROJECT)), KNOWN
@@ -88,7 +88,7 @@ def test_a_service_with_an_image_alone() -> None:
     assert found.service.task.network_mode is NetworkMode.CLUSTER
 
 
-def test_what_a_project_lacks_comes_with_its_service() -> None:
+def test_a_new_service_adds_its_volumes_and_networks_to_the_project() -> None:
     """Volumes are made, and networks of others joined."""
     spec = copy.deepcopy(BARE)
     spec["TaskTemplate"] |= {"Networks": [{"Target": derive_object_id("network", "edge")}]}
@@ -119,7 +119,9 @@ def test_what_a_project_lacks_comes_with_its_service() -> None:
     ],
     ids=str,
 )
-def test_modes(mode: Any, kind: ServiceModeKind, counts: tuple[int, int]) -> None:
+def test_swarm_modes_map_to_service_modes(
+    mode: Any, kind: ServiceModeKind, counts: tuple[int, int]
+) -> None:
     """Also those that Docker fills in."""
     found = parse_service_request("api", BARE | {"Mode": mode}, NAMES, KNOWN).service.mode
     assert (found.kind, found.replicas, found.parallel_max) == (kind, *counts)
@@ -147,7 +149,7 @@ def test_modes(mode: Any, kind: ServiceModeKind, counts: tuple[int, int]) -> Non
     ],
     ids=["network", "plugin", "type", "no image", "relative path", "constraint", "text", "named"],
 )
-def test_what_cannot_be_is_refused(
+def test_an_invalid_service_spec_is_refused(
     change: Callable[[dict[str, Any]], None], error: type[Exception]
 ) -> None:
     """By the rules of Compose files, before anything is changed."""
@@ -177,7 +179,7 @@ def test_fields_are_read_in_any_letter_case() -> None:
     assert found.task.container.security.security_opt == ("label=level:s0",)
 
 
-def test_variables_are_not_filled_in_again() -> None:
+def test_variables_are_not_interpolated_twice() -> None:
     """`docker stack deploy` has done it: a dollar sign is one."""
     spec = copy.deepcopy(BARE)
     spec["TaskTemplate"]["ContainerSpec"] |= {
@@ -204,7 +206,7 @@ def test_an_image_runs_on_its_platforms() -> None:
     assert found.platforms == ("linux/amd64", "linux/arm64")
 
 
-def test_a_port_on_two_addresses() -> None:
+def test_a_port_on_two_addresses_keeps_both_across_updates() -> None:
     """The API tells of one; both stay when something else changes, and change with it."""
     ports = tuple(PublishedPort(80, 8080, host_ip=each) for each in ("127.0.0.1", "192.0.2.7"))
     own = replace(WHOLE, ports=ports)

@@ -1,4 +1,4 @@
-"""Services say in Docker's API all that both have."""
+"""Services are reported in the format of Docker's API."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ from tests.unit.docker_api.sample_service import NAMES, PROJECT, SPEC, WHOLE
 CLUSTER = ClusterRecord(CLUSTER_ID)
 
 
-def test_a_service_is_told_whole() -> None:
+def test_a_service_reports_every_field_shared_with_swarm() -> None:
     """Every field that both have is there, in Docker's words and units."""
     assert service_spec_to_json(WHOLE, NAMES) == SPEC
 
 
-def test_constraints_are_spelled_as_whoever_made_the_service_does() -> None:
+def test_constraints_keep_their_original_spelling() -> None:
     """`docker service update --constraint-rm` and Terraform look for that text."""
     found = service_spec_to_json(
         WHOLE, ProjectResources.from_spec(replace(PROJECT, name=STANDALONE_SERVICES_PROJECT))
@@ -50,7 +50,7 @@ def test_constraints_are_spelled_as_whoever_made_the_service_does() -> None:
     ("path", "told"),
     [("/cfg", "cfg"), ("/shop_cfg", "shop_cfg"), ("/my.cnf", "/my.cnf"), ("/etc/cfg", "/etc/cfg")],
 )
-def test_where_a_config_is_mounted(path: str, told: str) -> None:
+def test_a_config_target_defaults_to_its_name(path: str, told: str) -> None:
     """Without a path of its own it has its name, and else the path that was asked for."""
     container = ContainerSpec(ImageOptions("x"), configs=(FileMount("cfg", path),))
     found = service_spec_to_json(replace(WHOLE, task=TaskTemplate(container)), NAMES)
@@ -78,7 +78,9 @@ def test_a_service_of_no_stack_has_its_own_name() -> None:
     ],
     ids=["global", "global job", "job"],
 )
-def test_modes(mode: ServiceMode, told: dict[str, Any], has_policy: bool) -> None:
+def test_service_modes_are_reported_in_swarm_format(
+    mode: ServiceMode, told: dict[str, Any], has_policy: bool
+) -> None:
     """Jobs have no update policy in Swarm."""
     found = service_spec_to_json(a_service(mode=mode), NAMES)
     assert found["Mode"] == told
@@ -91,7 +93,7 @@ def listed(service: Service, **options: bool) -> dict[str, Any]:
     return entry.json
 
 
-def test_a_service_says_where_it_answers() -> None:
+def test_a_service_reports_its_vip_for_each_network() -> None:
     """Its own address is there once for each network, as Traefik looks for it."""
     record = replace(a_record(WHOLE, revision=7), vip="10.224.0.9")
     found = listed(Service(record))
@@ -107,7 +109,7 @@ def test_a_service_says_where_it_answers() -> None:
     assert found["Spec"]["TaskTemplate"]["Networks"] == [{"Target": "host"}]
 
 
-def test_a_service_says_how_many_run_when_asked() -> None:
+def test_a_service_reports_its_running_count_on_request() -> None:
     """What runs and fails its check still runs."""
     states = (SlotStateCount(SlotState.RUNNING, 2), SlotStateCount(SlotState.UNHEALTHY, 1))
     service = Service(a_record(), states, desired=4)

@@ -1,4 +1,4 @@
-"""A service without a stack is told as it was sent: Terraform and Ansible compare the two."""
+"""A standalone service is returned as it was sent: Terraform and Ansible compare the two."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def stored(spec):
     return parse_service_request("api", spec, NAMES, KNOWN).service
 
 
-def test_what_was_not_sent_is_not_told() -> None:
+def test_unsent_fields_are_omitted_unless_defaults_are_requested() -> None:
     """Unless the defaults are asked for, as `docker service inspect` does."""
     service = stored(sent())
     assert service.labels == ()
@@ -50,7 +50,7 @@ def test_what_was_not_sent_is_not_told() -> None:
     assert whole["UpdateConfig"]["Parallelism"] == whole["RollbackConfig"]["Parallelism"] == 1
 
 
-def test_a_default_that_was_sent_is_told() -> None:
+def test_an_explicitly_sent_default_is_returned() -> None:
     """It is no other service for that."""
     service = stored(sent(task={"RestartPolicy": {"Window": 0}}, UpdateConfig={"Parallelism": 1}))
     told = service_spec_to_json(service, NAMES)
@@ -63,7 +63,7 @@ def test_a_default_that_was_sent_is_told() -> None:
 @pytest.mark.parametrize(
     "constraint", ["node.labels.a==b", "node.labels.a == b", "node.Labels.a  != b"]
 )
-def test_a_constraint_is_told_letter_by_letter(constraint) -> None:
+def test_a_constraint_is_returned_verbatim(constraint) -> None:
     """Swarm keeps the text."""
     placement = {"Constraints": [constraint, "node.role==manager"]}
     told = service_spec_to_json(stored(sent(task={"Placement": placement})), NAMES)
@@ -77,14 +77,14 @@ def test_a_constraint_is_told_letter_by_letter(constraint) -> None:
         *(("Secret", "key", name) for name in ("key", "/run/secrets/key", "a/key", "/etc/key")),
     ],
 )
-def test_so_is_the_name_of_a_file(kind, source, name) -> None:
+def test_a_secret_or_config_file_name_is_returned_verbatim(kind, source, name) -> None:
     """Absolute or not."""
     file = {f"{kind}Name": source, "File": {"Name": name}}
     told = service_spec_to_json(stored(sent({f"{kind}s": [file]})), NAMES)
     assert told["TaskTemplate"]["ContainerSpec"][f"{kind}s"][0]["File"]["Name"] == name
 
 
-def test_what_is_sent_back_changes_nothing_and_another_spelling_no_task() -> None:
+def test_resending_or_respelling_a_spec_replaces_no_task() -> None:
     """The note follows what was sent last."""
     service = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
     told = service_spec_to_json(service, NAMES)
@@ -93,7 +93,7 @@ def test_what_is_sent_back_changes_nothing_and_another_spelling_no_task() -> Non
     assert apply_service_changes(service, told, NAMES, KNOWN).service == replace(service, labels=())
 
 
-def test_a_note_never_hides_what_holds() -> None:
+def test_the_recorded_spelling_never_hides_the_actual_spec() -> None:
     """The service may have been changed in another way than by this API."""
     noted = stored(sent(task={"Placement": {"Constraints": ["node.role == manager"]}}))
     other = stored(sent(task={"Placement": {"Constraints": ["node.role==worker"]}}))
@@ -108,7 +108,7 @@ def test_a_note_never_hides_what_holds() -> None:
     ["", "no", "[]", '{"Constraints": 1}', '{"Constraints": [1]}', "[" * 5_000],
     ids=lambda each: each[:20],
 )
-def test_a_label_that_is_no_note_is_passed_over(label) -> None:
+def test_a_malformed_spelling_label_is_ignored(label) -> None:
     """Anybody can write labels."""
     service = stored(sent(task={"Placement": {"Constraints": ["node.role==manager"]}}))
     spoiled = replace(service, labels=((ORIGINAL_FORMAT_LABEL, label),))

@@ -1,4 +1,4 @@
-"""What Docker's API tells goes on while the cluster refuses, is away, or moves."""
+"""Docker API streams continue while the cluster refuses, is unreachable, or changes address."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class ClusterThatRefuses:
         await asyncio.Event().wait()
 
 
-async def test_the_engines_events_go_on_while_the_cluster_refuses() -> None:
+async def test_engine_events_continue_while_the_cluster_refuses() -> None:
     """And the cluster's come once it tells them: log collectors follow both for weeks."""
     clock = ManualClock()
     events = EventsHandler(
@@ -87,7 +87,7 @@ async def test_the_engines_events_go_on_while_the_cluster_refuses() -> None:
         assert json.loads(await following)["Action"] == "update"
 
 
-async def test_a_cluster_that_does_not_answer_is_looked_for_anew() -> None:
+async def test_an_unresponsive_cluster_is_rediscovered() -> None:
     """Its schedulers may have other addresses since."""
     before = Context(CliSettings(hosts=(OLD,), insecure=True), io.StringIO(), io.StringIO())
     after = Context(CliSettings(hosts=(NEW,), insecure=True), io.StringIO(), io.StringIO())
@@ -105,7 +105,7 @@ async def test_a_cluster_that_does_not_answer_is_looked_for_anew() -> None:
     await cluster.close()
 
 
-def test_a_machine_knows_the_schedulers_that_its_node_knows(tmp_path: Path) -> None:
+def test_the_api_uses_its_nodes_current_scheduler_list(tmp_path: Path) -> None:
     """The node learns of new ones while the API is served."""
     disk = DataDirectory(tmp_path / "node")
     found = SimpleNamespace(

@@ -74,13 +74,13 @@ STATES = {
 
 
 @pytest.mark.parametrize(("task", "state", "desired"), STATES.values(), ids=STATES)
-def test_states(task: Task, state: str, desired: str) -> None:
+def test_task_states_map_to_swarm_states(task: Task, state: str, desired: str) -> None:
     """A slot without a task is one that waits for a node."""
     found = build_task_entry(task, context()).json
     assert (found["Status"]["State"], found["DesiredState"]) == (state, desired)
 
 
-def test_what_nobody_hears_counts_while_nothing_else_runs() -> None:
+def test_an_unreachable_task_counts_as_running_only_if_no_other_runs() -> None:
     """Traefik leaves a lost machine out before it is judged, and never the last one."""
     silent = a_task(AttemptState.RUNNING, is_unheard=True, node_name="n1")
     for other, state in {
@@ -95,7 +95,7 @@ def test_what_nobody_hears_counts_while_nothing_else_runs() -> None:
         assert (found["State"], "n1" in found.get("Err", "")) == (state, state == "orphaned")
 
 
-def test_a_task_says_where_it_is_reached() -> None:
+def test_a_task_reports_its_network_addresses() -> None:
     """Traefik reads its address from the network that its labels name."""
     entry = build_task_entry(a_task(AttemptState.RUNNING), context())
     found = entry.json
@@ -116,7 +116,7 @@ def test_tasks_of_a_global_service_have_no_number() -> None:
     assert entry.name.startswith(f"shop_web.{node_id(1)}.")
 
 
-def test_why_a_task_does_not_run_is_told() -> None:
+def test_a_task_that_is_not_running_reports_an_error() -> None:
     """`docker service ps` shows it as its error."""
     waiting = Task(a_slot(), SlotState.PENDING, reason="no node has 2 GiB")
     assert build_task_entry(waiting, context()).json["Status"]["Err"] == "no node has 2 GiB"
@@ -128,7 +128,7 @@ def test_why_a_task_does_not_run_is_told() -> None:
     [(a_service(image="web:2"), "false"), (None, "true")],
     ids=["another image", "the same"],
 )
-def test_tasks_of_an_older_version_are_told_apart(
+def test_outdated_tasks_are_distinguished_from_current_ones(
     newest: ServiceSpec | None, is_current: str
 ) -> None:
     """`docker service update` waits for those that are up to date."""

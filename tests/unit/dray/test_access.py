@@ -1,4 +1,4 @@
-"""Certificates and tokens, and who gets through TLS with them."""
+"""Certificates and tokens identify clients in the TLS handshake."""
 
 import contextlib
 
@@ -25,7 +25,7 @@ NOW_S = SystemClock().unix_s()
 EVE = Identity(IdentityKind.USER, "eve")
 
 
-def test_identity_round_trip():
+def test_an_identity_round_trips_through_its_uri():
     """What a certificate carries is read back; anything else is nobody."""
     for identity in (EVE, Identity(IdentityKind.NODE, "a/b c"), Identity(IdentityKind.USER, "ü")):
         assert Identity.parse(identity.uri()) == identity
@@ -49,7 +49,7 @@ def test_a_certificate_says_who_signed_it_and_for_whom():
         CertificateAuthority.from_pem(ours.pem, private_key_to_pem(other.key))
 
 
-def test_requests_that_are_refused():
+def test_an_invalid_signing_request_is_refused():
     """A request that is no proof of its key gets no certificate."""
     authority = CertificateAuthority.new(NOW_S)
     changed = bytearray(create_csr(generate_private_key()))
@@ -59,7 +59,7 @@ def test_requests_that_are_refused():
             authority.sign_csr(request, EVE, NOW_S)
 
 
-def test_token_text():
+def test_a_token_round_trips_and_a_truncated_one_is_refused():
     """A token survives copying; a part of one is refused."""
     token = Token.new(CertificateAuthority.new(NOW_S).key.public_key())
     again = Token.parse(f"  {token.text.lower()}\n")
@@ -117,7 +117,7 @@ def _eve(tmp_path, authority):
     return files.read()
 
 
-async def test_who_gets_through(authority, eve):
+async def test_tls_admits_only_known_users_and_tokens(authority, eve):
     """A user and a token that the server knows do; nobody else, and no server of others."""
     key = generate_private_key()
     scheduler = Identity(IdentityKind.SCHEDULER, "s1")
@@ -152,7 +152,7 @@ async def test_who_gets_through(authority, eve):
         assert await ask(address, token.create_tls_credentials(NOW_S)) is None
 
 
-def test_an_anchor_stands_for_the_authority():
+def test_a_tokens_trust_anchor_substitutes_for_the_ca():
     """What a token makes of the public key stands for the authority."""
     authority = CertificateAuthority.new(NOW_S)
     pem = authority.issue_certificate(generate_private_key().public_key(), EVE, NOW_S)

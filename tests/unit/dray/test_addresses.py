@@ -29,7 +29,9 @@ from dray.errors import InvalidRequest
         ("0.0.0.0:7400", HostPort("0.0.0.0", 7400), "0.0.0.0:7400"),  # noqa: S104
     ],
 )
-def test_addresses_are_read_and_written(text: str, address: HostPort, written: str | None) -> None:
+def test_addresses_round_trip_through_text(
+    text: str, address: HostPort, written: str | None
+) -> None:
     """An address is read in its one spelling, which is read back to the same."""
     assert parse_host_port(text) == address
     assert str(address) == (written or text.lower())
@@ -63,7 +65,7 @@ def test_addresses_are_read_and_written(text: str, address: HostPort, written: s
     ],
     ids=lambda value: value[:40],
 )
-def test_other_text_is_refused(text: str, check_text) -> None:
+def test_an_invalid_address_is_refused_with_a_hint(text: str, check_text) -> None:
     """What is not an address is refused, shortened, with how to write one."""
     with pytest.raises(InvalidRequest) as caught:
         parse_host_port(text)
@@ -71,7 +73,7 @@ def test_other_text_is_refused(text: str, check_text) -> None:
     assert len(str(caught.value)) < 200
 
 
-def test_a_port_may_be_given_for_those_without() -> None:
+def test_an_address_without_a_port_gets_the_default() -> None:
     """A default port stands in where the text has none."""
     assert parse_host_port("10.0.0.1", 7400) == HostPort("10.0.0.1", 7400)
     assert parse_host_port("::1", 7400) == HostPort("::1", 7400)
@@ -79,7 +81,7 @@ def test_a_port_may_be_given_for_those_without() -> None:
     assert parse_host_port("a:1", 7400) == HostPort("a", 1)
 
 
-def test_lists_are_read() -> None:
+def test_an_address_list_keeps_its_order() -> None:
     """A list keeps its order; spaces around its commas do not matter."""
     assert parse_host_ports("b:2, a:1") == (HostPort("b", 2), HostPort("a", 1))
 
@@ -94,14 +96,14 @@ def test_lists_are_read() -> None:
     ],
     ids=["empty", "trailing comma", "twice", "too many"],
 )
-def test_other_lists_are_refused(text: str, check_text) -> None:
+def test_empty_overlong_or_duplicate_address_lists_are_refused(text: str, check_text) -> None:
     """A list is neither empty nor too long, and names nobody twice."""
     with pytest.raises(InvalidRequest) as caught:
         parse_host_ports(text)
     check_text(caught.value)
 
 
-def test_urls_are_read() -> None:
+def test_service_urls_parse_to_an_address_and_a_tls_flag() -> None:
     """URLs say where a service is and whether with TLS."""
     assert parse_service_url("http://10.0.0.1:2379/") == ServiceUrl(HostPort("10.0.0.1", 2379))
     urls = parse_service_urls("https://a:2379,HTTPS://[::1]:2379")
@@ -120,7 +122,7 @@ def test_urls_are_read() -> None:
         "http://a:1,https://b:1",
     ],
 )
-def test_other_urls_are_refused(text: str, check_text) -> None:
+def test_invalid_service_urls_are_refused(text: str, check_text) -> None:
     """What is no plain URL of a service is refused; passwords are not echoed."""
     with pytest.raises(InvalidRequest) as caught:
         parse_service_urls(text)
@@ -136,12 +138,12 @@ def test_other_urls_are_refused(text: str, check_text) -> None:
         *(("localhost.example.org", False), ("node1", False)),
     ],
 )
-def test_loopback_is_told_from_the_rest(host: str, is_here: bool) -> None:
+def test_loopback_addresses_are_recognized_without_lookups(host: str, is_here: bool) -> None:
     """Only addresses that no other machine reaches are loopback; names are not looked up."""
     assert is_loopback(host) is is_here
 
 
-def test_hosts_have_one_spelling() -> None:
+def test_hosts_are_normalized() -> None:
     """Hosts are kept in one spelling, so that they can be compared."""
     assert parse_host("2001:DB8::0001") == "2001:db8::1"
     assert parse_host("Node1") == "node1"

@@ -1,4 +1,4 @@
-"""Virtual time passes only when told, in order, and real time passes."""
+"""The manual clock advances only on request and in order; the real clock advances by itself."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def test_sleepers_wake_in_order_at_their_own_time() -> None:
     assert clock.monotonic_s() == 3.0
 
 
-async def test_who_sleeps_again_is_woken_within_one_step() -> None:
+async def test_a_repeating_sleeper_wakes_many_times_in_one_advance() -> None:
     """A loop that sleeps 1 s each round runs ten rounds in a step of ten seconds."""
     clock = ManualClock()
     rounds: list[float] = []
@@ -55,7 +55,7 @@ async def test_a_cancelled_sleeper_is_forgotten() -> None:
     assert clock.sleeper_count == 0
 
 
-async def test_sleeping_for_nothing_lets_others_run() -> None:
+async def test_a_zero_sleep_yields_to_other_tasks() -> None:
     """Zero and negative durations give way once, on either clock, and wait for no step."""
     for clock in (ManualClock(), SystemClock()):
         ran: list[str] = []
@@ -67,7 +67,7 @@ async def test_sleeping_for_nothing_lets_others_run() -> None:
         await other
 
 
-def test_the_three_clocks_part_in_a_suspend() -> None:
+def test_the_monotonic_clock_stops_during_a_suspend() -> None:
     """A suspended machine's monotonic clock stands still; setting the date moves only the date."""
     clock = ManualClock(monotonic_s=1.0, boottime_s=2.0, unix_s=3.0)
     clock.suspend(3600.0)
@@ -76,14 +76,14 @@ def test_the_three_clocks_part_in_a_suspend() -> None:
     assert (clock.monotonic_s(), clock.boottime_s(), clock.unix_s()) == (1.0, 3602.0, 5.0)
 
 
-async def test_all_clocks_pass_with_the_step() -> None:
+async def test_an_advance_moves_all_clocks_equally() -> None:
     """A step moves the three clocks alike."""
     clock = ManualClock(monotonic_s=1.0, boottime_s=2.0, unix_s=3.0)
     await clock.advance(10.0)
     assert (clock.monotonic_s(), clock.boottime_s(), clock.unix_s()) == (11.0, 12.0, 13.0)
 
 
-async def test_the_machines_clocks_go_forward() -> None:
+async def test_the_real_clock_sleeps_at_least_as_long_as_requested() -> None:
     """The real clock sleeps at least as long as asked, measured on both of its steady clocks."""
     clock = SystemClock()
     before = (clock.monotonic_s(), clock.boottime_s())
@@ -93,7 +93,7 @@ async def test_the_machines_clocks_go_forward() -> None:
     assert clock.unix_s() > 1_700_000_000
 
 
-async def test_loops_wake_together() -> None:
+async def test_periodic_loops_align_their_wakeups() -> None:
     """Whenever they began, they soon keep step; a pause is never much longer or shorter."""
     clock = ManualClock(monotonic_s=0.07)
     woken: set[float] = set()

@@ -76,7 +76,7 @@ def test_every_class_of_the_model_has_a_message_and_the_other_way_round() -> Non
 
 
 @pytest.mark.parametrize("name", sorted(CONVERTED))
-def test_every_field_is_on_both_sides(name: str) -> None:
+def test_model_and_proto_have_the_same_fields(name: str) -> None:
     """Fields have the same names in the same order, and types that hold the same values."""
     built = codec._build_codec(DATACLASSES[name])
     assert [row.name for row in built.field_codecs] == [
@@ -87,7 +87,7 @@ def test_every_field_is_on_both_sides(name: str) -> None:
     ]
 
 
-def test_every_enumeration_is_on_both_sides() -> None:
+def test_model_and_proto_have_the_same_enums() -> None:
     """Each enumeration of the two files is one of the model's and the other way round."""
     on_wire = {
         *spec_pb2.DESCRIPTOR.enum_types_by_name,
@@ -134,7 +134,7 @@ class _OtherNumbers:
 
 
 @pytest.mark.parametrize("changed", [_MoreFields, _OtherType, _OtherDefault, _OtherNumbers])
-def test_a_class_that_left_the_contract_is_noticed(changed: type) -> None:
+def test_a_class_that_diverges_from_its_proto_is_detected(changed: type) -> None:
     """An added field, another type, a default that absence hides, another number: none passes."""
     changed.__name__ = "Taint"
     with pytest.raises(AssertionError):
@@ -252,7 +252,7 @@ def test_malformed_input_names_the_field(
         (service(labels=(("a", "\ud800"),)), "labels"),
     ],
 )
-def test_a_value_without_a_form_on_the_wire_is_refused(value: ServiceSpec, path: str) -> None:
+def test_an_unencodable_value_is_refused(value: ServiceSpec, path: str) -> None:
     """Text that is none and numbers out of range are named, not passed on to protobuf."""
     with pytest.raises(InvalidRequest) as caught:
         to_proto(value, spec_pb2.ServiceSpec)
@@ -286,7 +286,7 @@ def test_a_newer_field_is_ignored_or_refused_by_choice() -> None:
         errors.DrayError("odd", code=ErrorCode.OUT_OF_RANGE, retryable=True),
     ],
 )
-def test_an_error_arrives_as_it_was(error: DrayError) -> None:
+def test_an_error_round_trips_through_grpc(error: DrayError) -> None:
     """Class, code, message, hint, context and whether to retry survive the call."""
     detail = error_to_proto(error).SerializeToString()
     arrived = error_from_proto(error.code.value, "status text", detail)
@@ -295,7 +295,7 @@ def test_an_error_arrives_as_it_was(error: DrayError) -> None:
     assert (arrived.retryable, dict(arrived.context)) == (error.retryable, dict(error.context))
 
 
-def test_a_long_error_still_fits() -> None:
+def test_a_long_error_fits_grpcs_size_limit() -> None:
     """Whatever an error says, its detail stays within what gRPC lets through."""
     context = {f"key{number}": "ü" * 1_000 for number in range(100)}
     error = errors.NotFound("ü" * 10_000, hint="\ud800" * 10_000, context=context)
@@ -304,7 +304,7 @@ def test_a_long_error_still_fits() -> None:
     assert detail.message.endswith("…")
 
 
-def test_errors_of_strangers_keep_their_code() -> None:
+def test_unrecognized_errors_keep_their_code() -> None:
     """A peer without details, with junk or with a newer class gives a plain error of the code."""
     newer = types_pb2.ErrorDetail(name="Tomorrow", message="new").SerializeToString()
     assert error_from_proto(14, "away", None).retryable
@@ -329,7 +329,7 @@ def endpoint(number: int, **changes: object) -> Endpoint:
     return dataclasses.replace(one, **changes)  # type: ignore[arg-type]
 
 
-def test_a_mount_is_what_it_was() -> None:
+def test_a_mount_round_trips() -> None:
     """One spelled-out example of a round trip, for people to read."""
     mount = Mount(kind=MountKind.VOLUME, source="data", target="/data", read_only=True)
     message = to_proto(mount, spec_pb2.Mount)

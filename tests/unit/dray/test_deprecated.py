@@ -24,7 +24,7 @@ def read(kind: type[DaemonSettings], *flags: str) -> Any:
 
 
 @pytest.mark.parametrize("kind", list(NEEDED))
-def test_a_daemon_gets_what_its_settings_are(
+def test_the_settings_process_returns_the_same_values_as_load(
     kind: type[DaemonSettings], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All values and properties, also the secret ones."""
@@ -42,7 +42,7 @@ def test_a_daemon_gets_what_its_settings_are(
         assert "s3cret" not in repr(plain)
 
 
-def test_what_is_wrong_with_them_is_raised_here() -> None:
+def test_the_settings_process_raises_the_same_errors_as_load() -> None:
     """The error is that of `load`: message, hint and field."""
     with pytest.raises(InvalidRequest) as found:
         read(NodeSettings, "--nam=x")
@@ -52,7 +52,7 @@ def test_what_is_wrong_with_them_is_raised_here() -> None:
     assert found.value.context == expected.value.context
 
 
-def test_help_that_was_asked_for_ends_the_daemon(capfd: pytest.CaptureFixture[str]) -> None:
+def test_help_is_printed_once_and_exits_0(capfd: pytest.CaptureFixture[str]) -> None:
     """It is printed once."""
     with pytest.raises(SystemExit) as found:
         read(NodeSettings, "--help")

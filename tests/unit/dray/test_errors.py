@@ -20,7 +20,7 @@ def test_codes_are_those_of_grpc() -> None:
 
 
 @pytest.mark.parametrize("kind", _CLASSES, ids=lambda kind: kind.__name__)
-def test_every_class_says_when_it_happens(kind: type[DrayError]) -> None:
+def test_every_error_class_is_public_documented_and_has_a_code(kind: type[DrayError]) -> None:
     """Each class is public, documented, and has a code of its own."""
     assert kind.__name__ in errors.__all__
     assert kind.__doc__
@@ -28,27 +28,27 @@ def test_every_class_says_when_it_happens(kind: type[DrayError]) -> None:
     assert kind("x").code is kind.code
 
 
-def test_only_what_may_heal_by_itself_is_retryable() -> None:
+def test_only_transient_errors_are_retryable() -> None:
     """Exactly the failures that pass without anybody acting invite a retry."""
     retryable = {kind.__name__ for kind in _CLASSES if kind.retryable}
     assert retryable == {"NotLeader", "Unavailable", "DeadlineExceeded"}
 
 
-def test_the_text_ends_with_the_next_step() -> None:
+def test_error_text_ends_with_the_hint() -> None:
     """The hint follows the message; without one there are no brackets."""
     assert str(InvalidRequest("web has no image", hint="name one")) == "web has no image (name one)"
     assert str(InvalidRequest("web has no image")) == "web has no image"
     assert repr(InvalidRequest("no")) == "InvalidRequest(INVALID_ARGUMENT, 'no')"
 
 
-def test_one_error_can_differ_from_its_class() -> None:
+def test_overrides_on_one_error_do_not_affect_its_class() -> None:
     """Code and retry advice of one error do not leak into its class."""
     error = Unavailable("x", code=ErrorCode.ABORTED, retryable=False)
     assert (error.code, error.retryable) == (ErrorCode.ABORTED, False)
     assert (Unavailable.code, Unavailable.retryable) == (ErrorCode.UNAVAILABLE, True)
 
 
-def test_context_is_a_copy_that_nobody_changes() -> None:
+def test_error_context_is_copied_when_raised() -> None:
     """The facts are those at the raise, whatever the caller does to its dict later."""
     facts = {"leader": "10.0.0.1:7400"}
     error = NotLeader("not the leader", context=facts)

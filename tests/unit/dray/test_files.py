@@ -23,7 +23,7 @@ def test_a_file_is_read_up_to_one_byte_beyond_the_limit(
 
 
 @pytest.mark.parametrize("name", ["missing.yaml", "no/such/folder/x.yaml", "file/below", "a\0b"])
-def test_what_is_not_there_is_none(tmp_path: Path, name: str) -> None:
+def test_a_missing_file_reads_as_none(tmp_path: Path, name: str) -> None:
     """No file of that name, a folder that is a file, an impossible name: nothing is there."""
     (tmp_path / "file").touch()
     path = f"{tmp_path}/{name}"
@@ -41,7 +41,7 @@ def test_a_link_is_followed(tmp_path: Path) -> None:
     assert DiskFiles().exists(f"{tmp_path}/link")
 
 
-def test_a_folder_is_there_and_is_no_file(tmp_path: Path) -> None:
+def test_reading_a_directory_is_refused(tmp_path: Path) -> None:
     """A folder is refused with its name."""
     assert DiskFiles().exists(str(tmp_path))
     with pytest.raises(DrayError) as caught:
@@ -60,7 +60,7 @@ def test_a_pipe_does_not_block(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("make", "number"), [("circle", errno.ELOOP), ("x" * 300, errno.ENAMETOOLONG)], ids=str
 )
-def test_what_cannot_be_read_is_said(tmp_path: Path, make: str, number: int) -> None:
+def test_a_read_error_names_path_and_cause(tmp_path: Path, make: str, number: int) -> None:
     """The system's own words follow the path."""
     (tmp_path / "circle").symlink_to("circle")
     path = f"{tmp_path}/{make}"

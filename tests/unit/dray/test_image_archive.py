@@ -33,7 +33,7 @@ async def omit(data, held_layers):
 
 
 @pytest.mark.parametrize(("cache_bytes", "saves"), [(10_000, 1), (7_000, 2)])
-async def test_held_layers_are_omitted(monkeypatch, cache_bytes, saves):
+async def test_layers_that_the_receiver_has_are_omitted(monkeypatch, cache_bytes, saves):
     """The image is saved again only if the missing layers did not fit into memory."""
     monkeypatch.setattr(image_archive, "CACHE_BYTES_MAX", cache_bytes)
     chunks, count = await omit(pack(build_image_files(LAYERS)), LAYERS[:2])

@@ -1,4 +1,4 @@
-"""What holds of every class in `dray.model`: their values are values."""
+"""Every class in `dray.model` is an immutable, hashable and documented value."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def public_names(module: types.ModuleType) -> set[str]:
     return {name for name in names if not name.startswith("_")}
 
 
-def test_there_is_a_model() -> None:
+def test_model_classes_are_discovered() -> None:
     """The walk below finds the classes."""
     assert len(CLASSES) > 60
     assert {"ServiceSpec", "NodeRecord", "Assignment"} <= {cls.__name__ for cls in CLASSES}
@@ -121,7 +121,7 @@ def test_modules_list_their_public_names(module: types.ModuleType) -> None:
         assert getattr(model, name) is getattr(module, name)
 
 
-def test_the_package_lists_nothing_else() -> None:
+def test_the_package_exports_exactly_its_modules_names() -> None:
     """`dray.model` has just what its modules have."""
     assert set(model.__all__) == {name for module in MODULES for name in module.__all__}
     assert len(set(model.__all__)) == len(model.__all__)
@@ -170,7 +170,7 @@ def stand_in(hint: object) -> object:
     return example(base) if base in CLASSES else base()
 
 
-def test_a_revision_becomes_what_nodes_get() -> None:
+def test_a_service_revision_converts_to_the_spec_for_nodes() -> None:
     """Of a service revision, nodes learn what they act on: ports, order, whether it is a job."""
     spec = model.ServiceSpec(
         "db",

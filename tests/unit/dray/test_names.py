@@ -1,4 +1,4 @@
-"""Names and ids are held to one spelling, and a wrong one is told what would do."""
+"""Names and ids are validated, and errors suggest a valid name."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _LONGEST = "a" * DNS_LABEL_LENGTH_MAX
 
 
 @pytest.mark.parametrize("name", ["a", "0", "a1", "web", "web-1", "a--b", "1", _LONGEST])
-def test_labels_are_kept(name: str) -> None:
+def test_a_valid_dns_label_is_accepted_unchanged(name: str) -> None:
     """A DNS label is returned as it is."""
     assert check_label(name, "project") == name
 
@@ -47,7 +47,7 @@ def test_labels_are_kept(name: str) -> None:
     ],
     ids=repr,
 )
-def test_other_names_are_refused_with_one_that_would_do(name: str, check_text) -> None:
+def test_an_invalid_label_is_refused_with_a_suggestion(name: str, check_text) -> None:
     """A name that is not a label is refused with what is wrong and a name that is one."""
     with pytest.raises(InvalidRequest) as caught:
         check_label(name, "project")
@@ -55,7 +55,7 @@ def test_other_names_are_refused_with_one_that_would_do(name: str, check_text) -
 
 
 @pytest.mark.parametrize("name", ["shop", "my_shop", "my-shop-", "1_", _LONGEST])
-def test_project_names_are_those_of_compose(name: str) -> None:
+def test_compose_project_names_are_accepted(name: str) -> None:
     """A folder such as `my_shop` gives its name to the project."""
     assert check_project_name(name) == name
 
@@ -63,7 +63,7 @@ def test_project_names_are_those_of_compose(name: str) -> None:
 @pytest.mark.parametrize(
     "name", ["", "Shop", "_shop", "my.shop", "shop\n", "é", "a" * 64], ids=repr
 )
-def test_other_project_names_are_refused(name: str, check_text) -> None:
+def test_invalid_project_names_are_refused(name: str, check_text) -> None:
     """It is said what a name may hold, and one that would do."""
     with pytest.raises(InvalidRequest) as caught:
         check_project_name(name)
@@ -79,7 +79,7 @@ def test_a_huge_name_is_not_echoed() -> None:
 
 
 @pytest.mark.parametrize("name", ["web", "Web", "web_1", "web.1", "_web", "-web", "WEB.", _LONGEST])
-def test_service_names_are_those_of_compose(name: str) -> None:
+def test_compose_service_names_are_accepted(name: str) -> None:
     """Compose's names of services are kept as they are."""
     assert check_service_name(name) == name
 
@@ -97,7 +97,7 @@ def test_service_names_are_those_of_compose(name: str) -> None:
     ],
     ids=repr,
 )
-def test_other_service_names_are_refused(name: str, check_text) -> None:
+def test_invalid_service_names_are_refused(name: str, check_text) -> None:
     """A name that Compose refuses, or that leaves no DNS label, is refused by name."""
     with pytest.raises(InvalidRequest) as caught:
         check_service_name(name)
@@ -111,7 +111,7 @@ def test_other_service_names_are_refused(name: str, check_text) -> None:
         *(("a" * 64, _LONGEST), ("a" * 62 + "-b", "a" * 62), ("İ", "i")),
     ],
 )
-def test_dns_labels_of_names(name: str, label: str) -> None:
+def test_names_are_converted_to_valid_dns_labels(name: str, label: str) -> None:
     """Other characters become hyphens, none of them at an end, and the cut leaves none there."""
     assert dns_label(name) == label
 
@@ -124,7 +124,7 @@ def test_dns_labels_of_names(name: str, label: str) -> None:
         (bytes(range(ID_BYTES)), "aaaqeayeaudaocajbifqydiob4"),
     ],
 )
-def test_ids_have_one_text(raw: bytes, text: str) -> None:
+def test_ids_round_trip_between_text_and_bytes(raw: bytes, text: str) -> None:
     """The text and the bytes of an id stand for each other."""
     assert id_text(raw) == text
     assert id_bytes(text) == raw
@@ -138,7 +138,7 @@ def test_ids_have_one_text(raw: bytes, text: str) -> None:
     ],
     ids=lambda text: f"{text[:30]!r}-{len(text)}",
 )
-def test_what_is_no_id_is_refused(text: str) -> None:
+def test_an_invalid_id_is_refused(text: str) -> None:
     """Text that no id has is refused, shortened, even when a base-32 decoder would take it."""
     assert not is_id(text)
     with pytest.raises(InvalidRequest, match="is not an id") as caught:

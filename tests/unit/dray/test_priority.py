@@ -33,7 +33,9 @@ priority.raise_daemon_priority(pathlib.Path(sys.argv[1]))
         ("-500", 5, True, ("-500", "", "0")),  # an operator has chosen
     ],
 )
-def test_a_daemon_raises_what_nobody_has_chosen(tmp_path, score, niceness, has_session, expected):
+def test_a_daemon_raises_its_priority_unless_configured(
+    tmp_path, score, niceness, has_session, expected
+):
     """Its OOM score, its nice value, and that of its own session."""
     (tmp_path / "oom_score_adj").write_text(score)
     (tmp_path / "autogroup").write_text("0")
@@ -44,7 +46,7 @@ def test_a_daemon_raises_what_nobody_has_chosen(tmp_path, score, niceness, has_s
 
 
 @pytest.mark.parametrize(("is_bulk", "niceness"), [(True, BULK_NICENESS), (False, 0)])
-def test_a_helper_runs_in_its_own_class(is_bulk, niceness):
+def test_a_helper_process_does_not_inherit_the_daemons_priority(is_bulk, niceness):
     """It is never promoted, and is killed before a container."""
     printed = subprocess.check_output(wrap_as_helper(REPORT, is_bulk=is_bulk)).split()
     assert int(printed[0]) == max(niceness, os.nice(0))

@@ -11,7 +11,7 @@ from dray.restic.selection import parse_moment, select_snapshot
 from dray.restic.snapshots import Snapshot
 
 
-def test_urls():
+def test_target_urls_are_translated_for_restic_or_refused():
     """Each is translated for restic; passwords and options are refused."""
     for url, repository in {
         "s3://b/p/": "s3:https://s3.amazonaws.com/b/p",
@@ -27,13 +27,13 @@ def test_urls():
         assert "pw" not in str(caught.value)
 
 
-def test_the_node_password_is_a_stored_format():
+def test_the_node_password_derivation_is_stable():
     """Existing repositories have a key for it."""
     expected = "75c55f7f6a770f2b007213061518a1b879b3f2e2165c0cb9893bce485979249b"
     assert derive_node_password("correct horse") == expected
 
 
-def test_selection():
+def test_a_snapshot_is_selected_by_time_in_whole_seconds():
     """Whole seconds are compared."""
     old, new = Snapshot("a" * 64, 60.9, "h", ()), Snapshot("b" * 64, 9e5, "h", ())
     expected = {"latest": new, "2h": new, "2d": old, "A" * 8: old, "1970-01-01T00:01Z": old}
@@ -45,7 +45,7 @@ def test_selection():
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_s3_credential_files(tmp_path, encoding):
+def test_s3_credentials_are_read_from_env_and_aws_files(tmp_path, encoding):
     """Env files and AWS's files are read, also as Windows saves them."""
     parser = argparse.ArgumentParser()
     add_target_flags(parser)

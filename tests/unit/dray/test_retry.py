@@ -1,4 +1,4 @@
-"""A call is repeated exactly as long as it may help."""
+"""Calls are retried with back-off, within their attempt limit and deadline."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from dray.retry import Backoff, Retry, retry
     ("failures", "step_s"),
     [(1, 0.1), (2, 0.2), (3, 0.4), (6, 3.2), (7, 5.0), (8, 5.0), (10**9, 5.0)],
 )
-def test_steps_double_up_to_the_cap(failures: int, step_s: float) -> None:
+def test_backoff_doubles_up_to_the_cap(failures: int, step_s: float) -> None:
     """Steps grow by the factor, never above the cap, also after a billion failures."""
     assert Backoff().step_s(failures) == pytest.approx(step_s)
 
 
-def test_chance_takes_at_most_half_of_a_step() -> None:
+def test_jitter_removes_at_most_half_of_a_delay() -> None:
     """Every delay lies between half of its step and the whole, and delays differ."""
     rng = random.Random(3)
     delays = [Backoff(1.0, 8.0).delay_s(3, rng) for _ in range(1000)]
@@ -35,7 +35,7 @@ def test_chance_takes_at_most_half_of_a_step() -> None:
     [lambda: Backoff(0.0, 1.0), lambda: Backoff(2.0, 1.0), lambda: Backoff(factor=0.5)],
     ids=["no first step", "cap below the first", "shrinking"],
 )
-def test_a_wrong_backoff_is_a_bug(make: Callable[[], Backoff]) -> None:
+def test_invalid_backoff_bounds_fail_an_assertion(make: Callable[[], Backoff]) -> None:
     """Bounds are asserted when the value is made, not when the first failure comes."""
     with pytest.raises(AssertionError):
         make()
@@ -89,7 +89,7 @@ async def test_the_answer_of_the_first_success_is_returned() -> None:
     assert peer.remaining_s == pytest.approx([10.0 - at_s for at_s in peer.called_at_s])
 
 
-async def test_what_a_retry_cannot_heal_is_raised_at_once() -> None:
+async def test_a_non_retryable_error_is_raised_at_once() -> None:
     """An error that is not retryable is raised after one call."""
     peer = _Peer(ManualClock(), InvalidRequest("no"))
     with pytest.raises(InvalidRequest, match="no"):
@@ -108,7 +108,7 @@ async def test_no_call_begins_after_the_deadline() -> None:
     assert min(peer.remaining_s) > 0.0
 
 
-async def test_calls_are_counted() -> None:
+async def test_retries_stop_at_the_attempt_limit() -> None:
     """The most calls are made, and no more."""
     peer = _Peer(ManualClock(), *[Unavailable("x") for _ in range(100)])
     with pytest.raises(Unavailable):
@@ -116,7 +116,7 @@ async def test_calls_are_counted() -> None:
     assert len(peer.called_at_s) == 3
 
 
-async def test_other_exceptions_pass() -> None:
+async def test_unexpected_exceptions_are_not_retried() -> None:
     """A bug in the call is not repeated."""
 
     async def call(_remaining_s: float) -> None:
@@ -126,7 +126,7 @@ async def test_other_exceptions_pass() -> None:
         await retry(call, clock=ManualClock(), rng=random.Random(1), duration_s=1.0)
 
 
-def test_a_step_follows_from_the_previous_one() -> None:
+def test_the_next_delay_is_computed_from_the_previous_one() -> None:
     """A caller may keep its last delay instead of counting failures."""
     backoff = Backoff(first_s=1.0, max_s=5.0)
     assert [backoff.step_after_s(step_s) for step_s in (0, 1, 2, 4, 5)] == [1, 2, 4, 5, 5]

@@ -27,7 +27,7 @@ from tests.support.certificates import Authority
 _FAR = HostPort("192.0.2.1", 7400)
 
 
-def test_both_sides_ask_and_allow_asking() -> None:
+def test_channels_and_servers_set_keepalive_and_message_limits() -> None:
     """Channels and servers carry the measured keepalive options and the stated message limit."""
     for options in (dict(channel_options()), dict(server_options())):
         assert options["grpc.keepalive_time_ms"] == 5000
@@ -40,7 +40,7 @@ def test_both_sides_ask_and_allow_asking() -> None:
     assert lists["grpc.max_receive_message_length"] == LIST_MESSAGE_BYTES_MAX
 
 
-def test_etcd_is_asked_as_often_as_it_allows() -> None:
+def test_keepalive_pings_respect_etcds_limits() -> None:
     """Not without calls, and less than every 5 s, its default; found dead as soon as others."""
     options = dict(channel_options(pings=ETCD_PINGS))
     assert options["grpc.keepalive_permit_without_calls"] == 0
@@ -59,7 +59,9 @@ def test_etcd_is_asked_as_often_as_it_allows() -> None:
     ],
     ids=str,
 )
-async def test_plain_text_stays_on_this_machine(addresses: HostPort | Sequence[HostPort]) -> None:
+async def test_plaintext_channels_are_limited_to_loopback(
+    addresses: HostPort | Sequence[HostPort],
+) -> None:
     """Without TLS a channel beyond loopback is refused, and so is a list with one such address."""
     with pytest.raises(FailedPrecondition, match="without TLS") as caught:
         client_channel(addresses, None)
@@ -67,14 +69,14 @@ async def test_plain_text_stays_on_this_machine(addresses: HostPort | Sequence[H
 
 
 @pytest.mark.parametrize("host", ["0.0.0.0", "::", "192.0.2.1"])  # noqa: S104
-async def test_plain_text_servers_stay_on_this_machine(host: str) -> None:
+async def test_plaintext_servers_are_limited_to_loopback(host: str) -> None:
     """Without TLS a server beyond loopback is refused before anything is opened."""
     with pytest.raises(FailedPrecondition, match="refused to listen") as caught:
         server(HostPort(host, 0), None)
     assert "--insecure" in caught.value.hint
 
 
-async def test_servers_listen_on_addresses() -> None:
+async def test_a_server_refuses_to_listen_on_a_hostname() -> None:
     """A name is not listened on: which address it means is not the server's to guess."""
     with pytest.raises(InvalidRequest, match="'node1'"):
         server(HostPort("node1", 0), None, insecure=True)
@@ -102,7 +104,7 @@ async def test_one_channel_serves_addresses_of_one_family(addresses: Sequence[Ho
         client_channel(addresses, None)
 
 
-def test_good_files_are_read(tmp_path: Path) -> None:
+def test_valid_tls_files_are_read_and_the_key_is_hidden(tmp_path: Path) -> None:
     """Certificate, key and CA are read; the key does not show."""
     files = Authority(tmp_path).issue("n1")
     tls = files.read()
@@ -111,7 +113,7 @@ def test_good_files_are_read(tmp_path: Path) -> None:
     assert "key=<hidden>" in repr(tls)
 
 
-def test_an_authority_alone_is_read_and_serves_clients_only(tmp_path: Path) -> None:
+def test_a_ca_alone_is_enough_for_clients_only(tmp_path: Path) -> None:
     """A client may know the server's authority and show nothing of its own."""
     files = Authority(tmp_path).issue("n1")
     tls = read_authority(files.ca)
@@ -122,7 +124,7 @@ def test_an_authority_alone_is_read_and_serves_clients_only(tmp_path: Path) -> N
         server(HostPort("127.0.0.1", 0), tls)
 
 
-def test_bad_files_are_named(tmp_path: Path) -> None:
+def test_an_invalid_tls_file_is_refused_with_its_path(tmp_path: Path) -> None:
     """A missing, empty, foreign or swapped file is refused by its path."""
     authority = Authority(tmp_path)
     good, other = authority.issue("n1"), authority.issue("n2")

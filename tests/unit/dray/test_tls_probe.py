@@ -1,4 +1,4 @@
-"""What could not be asked is not reported as wrong."""
+"""An inconclusive TLS probe is not reported as a wrong certificate."""
 
 import socket
 

@@ -54,7 +54,7 @@ _SIZES = {
 
 
 @pytest.mark.parametrize(("text", "size_bytes"), _SIZES.items(), ids=repr)
-def test_sizes_are_those_of_docker(text: str, size_bytes: int) -> None:
+def test_sizes_parse_as_in_docker(text: str, size_bytes: int) -> None:
     """A size means the same number of bytes as in Docker, fractions cut off."""
     assert parse_bytes(text) == size_bytes
 
@@ -68,7 +68,7 @@ def test_sizes_are_those_of_docker(text: str, size_bytes: int) -> None:
     ],
     ids=repr,
 )
-def test_what_is_no_size_is_refused(text: str) -> None:
+def test_an_invalid_size_is_refused(text: str) -> None:
     """Text that is not a size of 0 to 2^63-1 bytes is refused, naming it, never misread."""
     with pytest.raises(InvalidRequest) as caught:
         parse_bytes(text)
@@ -134,7 +134,7 @@ _DURATIONS_NS = {
 
 
 @pytest.mark.parametrize(("text", "duration_ns"), _DURATIONS_NS.items(), ids=repr)
-def test_durations_are_those_of_compose(text: str, duration_ns: int) -> None:
+def test_durations_parse_as_in_compose(text: str, duration_ns: int) -> None:
     """A duration means the same time as in the official Compose loader."""
     assert parse_duration(text) == duration_ns / 1e9
 
@@ -148,7 +148,7 @@ def test_durations_are_those_of_compose(text: str, duration_ns: int) -> None:
     ],
     ids=repr,
 )
-def test_what_is_no_duration_is_refused(text: str) -> None:
+def test_an_invalid_duration_is_refused(text: str) -> None:
     """Text that is no duration of up to 292 years is refused, naming it; no unit is guessed."""
     with pytest.raises(InvalidRequest) as caught:
         parse_duration(text)
@@ -164,7 +164,7 @@ def test_what_is_no_duration_is_refused(text: str) -> None:
         *((0.1 + 0.2, "300ms"), (DURATION_S_MAX, "2562047h47m16s")),
     ],
 )
-def test_durations_are_written_as_people_do(duration_s: float, text: str) -> None:
+def test_durations_are_formatted_in_readable_units(duration_s: float, text: str) -> None:
     """A duration is written in hours, minutes and seconds, a short one in its own unit."""
     assert format_duration(duration_s) == text
 
@@ -179,7 +179,7 @@ def test_durations_are_written_as_people_do(duration_s: float, text: str) -> Non
     ],
     ids=repr,
 )
-def test_cpus_are_exact(given: str | int | float, cpu_millis: int) -> None:
+def test_cpu_counts_parse_exactly_and_round_up(given: str | int | float, cpu_millis: int) -> None:
     """A count of CPUs is read exactly and rounded up, so that nobody gets less than asked."""
     assert parse_cpus(given) == cpu_millis
 
@@ -193,7 +193,7 @@ def test_cpus_are_exact(given: str | int | float, cpu_millis: int) -> None:
     ],
     ids=lambda given: type(given).__name__ + (repr(given) if given != 10**5000 else "huge"),
 )
-def test_what_is_no_count_of_cpus_is_refused(given: str | int | float) -> None:
+def test_an_invalid_cpu_count_is_refused(given: str | int | float) -> None:
     """Anything but a decimal number from 0 to 100,000 is refused as such, never as a crash."""
     with pytest.raises(InvalidRequest, match="CPUs"):
         parse_cpus(given)

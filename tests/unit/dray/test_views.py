@@ -1,4 +1,4 @@
-"""The values that a cluster answers with agree with the contract, field by field."""
+"""Response classes match the protobuf messages, field by field."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_every_reply_of_the_contract_has_a_class() -> None:
 
 
 @pytest.mark.parametrize("name", sorted(VALUES))
-def test_every_field_is_on_both_sides(name: str) -> None:
+def test_views_and_proto_have_the_same_fields(name: str) -> None:
     """Fields have the same names in the same order, and types that hold the same values."""
     built = codec._build_codec(VALUES[name])
     assert [row.name for row in built.field_codecs] == [
@@ -51,7 +51,7 @@ def test_every_field_is_on_both_sides(name: str) -> None:
     ]
 
 
-def test_every_enumeration_is_a_plain_one() -> None:
+def test_view_enums_keep_proto_numbers_and_omit_zero() -> None:
     """Enumerations keep the contract's numbers, which the codec checks, and leave out zero."""
     enums = [cls for cls in DATACLASSES.values() if issubclass(cls, enum.Enum)]
     assert enums

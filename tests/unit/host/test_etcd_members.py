@@ -19,7 +19,7 @@ START = Membership({1: Member(("a",), name="n1")}, frozenset({9}))
 LEARNER = Member(("b",), is_learner=True)
 
 
-def test_a_member_joins_moves_and_another_leaves():
+def test_replayed_member_changes_keep_earlier_fields():
     """Each change keeps what the earlier ones set, also when its request was retried."""
     changes = [
         *(Added(2, LEARNER), Published(2, "n2", ("client",)), Promoted(2), Added(2, LEARNER)),
@@ -62,7 +62,7 @@ def test_the_clusters_minor_version_and_the_next_may_join(own, members):
     ("own", "member", "is_newer"),
     [("3.4.23", "3.5.16", False), ("3.6.8", "3.4.23", True), ("3.6.8", "3.5.16", True)],
 )
-def test_other_versions_are_refused(own, member, is_newer):
+def test_incompatible_etcd_versions_are_refused(own, member, is_newer):
     """The message names both versions, and the hint the one to install."""
     with pytest.raises(FailedPrecondition, match=f"etcd {own} .* etcd {member}") as refusal:
         check_etcd_can_join(own, [member])

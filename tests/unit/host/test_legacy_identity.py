@@ -1,4 +1,4 @@
-"""A machine is known as what it was in a cluster without certificates, until it has joined anew."""
+"""A node of a cluster without certificates keeps its identity until it has rejoined."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FORMER = LegacyNode("n1", "192.0.2.1", "unix:///run/docker.sock", (), Path("/var
 @pytest.mark.parametrize(
     ("unfinished", "is_former"), [("", False), ("dray secure\n", True), ("dray join\n", False)]
 )
-def test_dray_secure_goes_on_after_its_last_step_has_failed(
+def test_dray_secure_resumes_after_its_last_step_failed(
     tmp_path: Path, unfinished: str, is_former: bool
 ) -> None:
     """The node has the cluster's certificate by then, and only a file tells what is left to do."""
@@ -62,7 +62,7 @@ def test_dray_secure_goes_on_after_its_last_step_has_failed(
     ],
     ids=["nothing", "an address", "an engine", "a name"],
 )
-def test_what_a_person_says_wins_over_former_settings(
+def test_flags_override_legacy_settings_except_the_name(
     said: dict[str, str], place: tuple[str, str, str]
 ) -> None:
     """But for the name: tasks and volumes are tied to the node that has it."""

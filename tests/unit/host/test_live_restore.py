@@ -1,4 +1,4 @@
-"""Containers outlive their engine, and the engine's settings can be put back to the byte."""
+"""Docker's live-restore is enabled, and its settings can be restored exactly."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def write(engine: Engine, text: str | None) -> None:
 
 
 @pytest.mark.parametrize("before", [None, "", '{"debug":   false}'])
-async def test_it_is_switched_on_and_back(
+async def test_live_restore_is_enabled_and_reverted_without_a_trace(
     engine: Engine, tmp_path: Path, before: str | None
 ) -> None:
     """Afterwards nothing shows that it ever was: neither the file nor the engine."""
@@ -68,7 +68,7 @@ async def test_it_is_switched_on_and_back(
     assert await asyncio.to_thread(engine.text) == before
 
 
-async def test_an_engine_that_does_not_take_it_over_keeps_its_settings(
+async def test_settings_are_restored_if_the_engine_does_not_apply_them(
     engine: Engine, tmp_path: Path
 ) -> None:
     """It may have been started with a flag that contradicts them, and would not start again."""
@@ -77,14 +77,14 @@ async def test_an_engine_that_does_not_take_it_over_keeps_its_settings(
     assert await asyncio.to_thread(engine.text) is None
 
 
-async def test_a_swarm_excludes_it(engine: Engine, tmp_path: Path) -> None:
+async def test_live_restore_is_not_enabled_in_swarm_mode(engine: Engine, tmp_path: Path) -> None:
     """Such an engine would not start with it."""
     engine.swarm = "active"
     assert "docker swarm leave" in await enable_live_restore(HostLayout(tmp_path))
     assert await asyncio.to_thread(engine.text) is None
 
 
-async def test_what_somebody_has_changed_since_stays(engine: Engine, tmp_path: Path) -> None:
+async def test_reverting_keeps_later_user_edits(engine: Engine, tmp_path: Path) -> None:
     """Their change is worth more than the old state; a second try has nothing to do."""
     assert await enable_live_restore(HostLayout(tmp_path)) == ""
     changed = '{"live-restore": true, "debug": true}'

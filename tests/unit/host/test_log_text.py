@@ -8,7 +8,7 @@ from dray.host.core.log_text import render_log
 from dray.host.supervision.processes import read_log_tail
 
 
-def test_records_become_text(tmp_path):
+def test_json_log_records_are_rendered_as_text(tmp_path):
     """Those of dray and of etcd; a traceback gets its lines back."""
     log = tmp_path / "log"
     log.write_text(
@@ -22,6 +22,6 @@ def test_records_become_text(tmp_path):
 @pytest.mark.parametrize(
     "line", ["", "panic", "3", '{"a": 1}', '{"event": "cu', "[" * 9999], ids=len
 )
-def test_other_lines_stay(line):
+def test_other_log_lines_are_unchanged(line):
     """Nothing is lost."""
     assert render_log(line) == line

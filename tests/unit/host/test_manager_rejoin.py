@@ -47,7 +47,7 @@ def admitted(*, is_manager: bool) -> JoinResult:
 
 
 @pytest.mark.parametrize("is_known", [True, False], ids=["known", "forgotten"])
-def test_only_a_forgotten_server_comes_anew(
+def test_only_a_removed_etcd_member_is_recreated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_known: bool
 ) -> None:
     """Its data are set aside, and both daemons that use them end before."""
@@ -72,7 +72,7 @@ def test_only_a_forgotten_server_comes_anew(
     assert (layout.manager_directory / "etcd.before-join/member/wal/0.wal").exists() is not is_known
 
 
-def test_a_token_for_workers_says_nothing_of_etcd(tmp_path: Path) -> None:
+def test_a_worker_token_leaves_etcd_untouched(tmp_path: Path) -> None:
     """The machine has a new certificate, and that is all."""
     made = HostSetup(HostLayout(tmp_path), Daemons(), pytest.fail)
     assert not asyncio.run(made._reset_etcd_if_not_member(PLACE, admitted(is_manager=False)))
@@ -112,7 +112,7 @@ def member(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> HostLayout:
     return layout
 
 
-def test_what_nobody_types_stays_as_it_is(
+def test_a_rejoin_keeps_settings_that_are_not_given(
     member: HostLayout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A manager that comes back keeps its address, name and engine, and so does its etcd."""
@@ -143,7 +143,7 @@ class Entered:
 
 
 @pytest.mark.parametrize("is_known", [True, False], ids=["known", "forgotten"])
-def test_a_manager_with_old_authorities_comes_back_with_one_use_of_a_token(
+def test_a_manager_with_old_cas_rejoins_with_one_token_use(
     member: HostLayout, monkeypatch: pytest.MonkeyPatch, *, is_known: bool
 ) -> None:
     """The cluster's id tells that it is the machine's own, not an authority that has ended."""

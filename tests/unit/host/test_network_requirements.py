@@ -1,4 +1,4 @@
-"""What is in the way of a machine's place in the cluster's network."""
+"""Preflight checks of a host's address, IP ranges and firewall."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def only(machine: HostFacts, plan: SetupPlan) -> PreflightFinding:
         ("127.0.0.1", "127.0.0.1 can only be reached from this host itself", False),
     ],
 )
-def test_addresses(address: str, text: str, is_fatal: bool) -> None:
+def test_an_unusable_advertise_address_is_reported(address: str, text: str, is_fatal: bool) -> None:
     """One that other machines cannot use is refused; a cluster of one machine needs none."""
     found = only(MACHINE, replace(PLAN, advertise_address=address))
     assert text in found.text
@@ -51,7 +51,7 @@ def test_a_loopback_address_cannot_join() -> None:
     ).is_fatal
 
 
-def test_unknown_addresses() -> None:
+def test_an_address_is_accepted_if_local_addresses_are_unknown() -> None:
     """Where the kernel's file cannot be read, nothing is said against an address."""
     assert not list(check_network(replace(MACHINE, addresses=()), PLAN))
 
@@ -85,7 +85,9 @@ def test_unknown_addresses() -> None:
     ],
     ids=["containers", "services", "everything", "many"],
 )
-def test_ranges(routes: list[HostRoute], text: str, remedy: str) -> None:
+def test_a_range_conflict_is_reported_with_free_ranges(
+    routes: list[HostRoute], text: str, remedy: str
+) -> None:
     """A network that is in the way is named, and ranges that are free."""
     machine = replace(MACHINE, routes=tuple(routes))
     assert only(machine, PLAN) == PreflightFinding(text, remedy)
@@ -94,27 +96,27 @@ def test_ranges(routes: list[HostRoute], text: str, remedy: str) -> None:
     assert "create the cluster with another range" in joining.text
 
 
-def test_both_ranges_are_taken() -> None:
+def test_two_suggested_ranges_do_not_overlap() -> None:
     """The new ones are apart from each other."""
     taken = (HostRoute("10.200.0.0/16", "eth1"), HostRoute("10.224.0.0/24", "eth2"))
     found = only(replace(MACHINE, routes=taken), PLAN)
     assert found.fix_command == "dray init --range 10.160.0.0/11 --vip-range 10.255.0.0/16"
 
 
-def test_the_machine_lies_in_the_range() -> None:
+def test_a_host_address_inside_the_range_is_a_conflict() -> None:
     """Its own address counts, also without a route around it."""
     machine = replace(MACHINE, addresses=("10.193.0.4",))
     found = only(machine, replace(PLAN, advertise_address="10.193.0.4"))
     assert found.text == (f"{USES} 10.192.0.0/11 for its address 10.193.0.4")
 
 
-def test_ranges_that_are_none() -> None:
+def test_an_invalid_range_is_reported() -> None:
     """Whatever was typed gets a sentence."""
     for text in ("10.192.0.1/11", "ten", "fd00::/8"):
         assert text in only(MACHINE, replace(PLAN, cluster_cidrs=(text,))).text
 
 
-def test_small_ranges_elsewhere() -> None:
+def test_other_private_ranges_are_tried_when_10_slash_8_is_taken() -> None:
     """Where all of 10.0.0.0/8 is taken, the other private networks are looked at."""
     machine = replace(MACHINE, routes=(HostRoute("10.0.0.0/8", "tun0"),))
     assert (
@@ -123,7 +125,7 @@ def test_small_ranges_elsewhere() -> None:
     )
 
 
-def test_firewalls() -> None:
+def test_the_firewall_fix_opens_only_closed_ports() -> None:
     """Only the ports that are closed are to be opened."""
     closed = {"ufw": ("7400/tcp", "7401/tcp", "7401/udp"), "firewalld": ()}
     found = only(replace(MACHINE, closed=closed), PLAN)

@@ -46,13 +46,13 @@ Main:
 """
 
 
-def test_ports() -> None:
+def test_listening_tcp_and_all_udp_ports_are_parsed() -> None:
     """Of TCP those that are listened on; of UDP all."""
     assert parse_bound_ports(TCP, "tcp") == (BoundPort("7400/tcp", 41),)
     assert parse_bound_ports(UDP6, "udp") == (BoundPort("7401/udp", 43),)
 
 
-def test_routes() -> None:
+def test_routes_are_parsed_with_the_active_default_preferred() -> None:
     """The default route that is used comes before the others."""
     assert parse_routes(ROUTES) == (
         HostRoute("10.192.0.0/11"),
@@ -62,12 +62,12 @@ def test_routes() -> None:
     )
 
 
-def test_addresses() -> None:
+def test_local_addresses_are_parsed() -> None:
     """Those of the machine itself."""
     assert parse_local_addresses(FIB) == ("9.0.0.1", "10.1.2.3")
 
 
-def test_other_text() -> None:
+def test_unrecognized_text_parses_to_nothing() -> None:
     """A file that is not there, or says something else, tells nothing."""
     for text in ("", "unknown\nformat 1 2 3\n", "|--\n/32 host LOCAL\n"):
         assert (
@@ -77,7 +77,7 @@ def test_other_text() -> None:
         ) == ((), (), ())
 
 
-def test_names_of_processes() -> None:
+def test_command_lines_become_short_process_names() -> None:
     """As people call them."""
     dray = ["/opt/dray/bin/python", "/usr/local/bin/dray", "node", "run", "--name", "n1"]
     assert process_display_name(dray) == "dray node run"
@@ -91,7 +91,7 @@ def test_names_of_processes() -> None:
     assert process_display_name([]) == ""
 
 
-def test_the_way_to_other_machines() -> None:
+def test_the_outgoing_interface_is_the_default_routes_or_the_only_one() -> None:
     """It is the default route's, or the only interface that is not for containers."""
     own = HostRoute("192.0.2.0/24", "eth0", is_on_link=True)
     bridge = HostRoute("172.17.0.0/16", "docker0", is_on_link=True)

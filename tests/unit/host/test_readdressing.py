@@ -23,7 +23,9 @@ OWN_ETCD = 'scheduler = ["192.0.2.1:7400"]\nname = "n1"\nadvertise = "192.0.2.1"
     [("", "this host is not in a cluster"), (OWN_ETCD, "was not created by `dray init`")],
     ids=["none", "one with an etcd of its own"],
 )
-def test_only_a_machine_of_dray_init_is_moved(tmp_path: Path, settings: str, said: str) -> None:
+def test_only_a_host_set_up_by_dray_init_is_readdressed(
+    tmp_path: Path, settings: str, said: str
+) -> None:
     """The others keep their settings."""
     layout = HostLayout(tmp_path)
     if settings:
@@ -35,7 +37,7 @@ def test_only_a_machine_of_dray_init_is_moved(tmp_path: Path, settings: str, sai
     assert [path.name for path in tmp_path.rglob("*.toml")] == ["node.toml"] * bool(settings)
 
 
-def test_a_manager_goes_on_alone_only_if_it_was_told_and_none_runs() -> None:
+def test_a_manager_continues_alone_only_on_request_if_no_other_runs() -> None:
     """Two that go on alone would be two clusters."""
     _check_can_continue_alone(["n2", "n3"], [], [], is_alone=True)
     with pytest.raises(FailedPrecondition, match="still runs on n3"):
@@ -48,7 +50,7 @@ def test_a_manager_goes_on_alone_only_if_it_was_told_and_none_runs() -> None:
         _check_can_continue_alone(["n2", "n3"], [], ["192.0.2.7"], is_alone=False)
 
 
-def test_flags_that_exclude_each_other(capsys: pytest.CaptureFixture[str]) -> None:
+def test_alone_with_a_manager_address_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     """Who names another manager does not go on alone."""
     assert main(["readdress", "192.0.2.1", "--alone"], {}) == ExitCode.USAGE
     assert "--alone takes no" in capsys.readouterr().err

@@ -57,7 +57,9 @@ def test_a_damaged_release_is_repaired_but_never_replaced(layout: HostLayout) ->
     assert file.read_bytes() == FILES["lib/a/b.py"]
 
 
-def test_a_failure_leaves_nothing(layout: HostLayout, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_installation_leaves_nothing(
+    layout: HostLayout, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The archive is truncated, the disk fills up, or it is full from the start."""
     archive = write_bundle(layout.root, "1.0")
     archive.write_bytes(archive.read_bytes()[:-1])
@@ -133,13 +135,15 @@ def test_a_manager_never_runs_another_etcd_than_the_recorded_one(layout: HostLay
         ("", "3.7.0", "3.6"),  # which the check before joining refuses
     ],
 )
-def test_the_etcd_of_a_new_member(on_path: str, cluster: str, expected: str) -> None:
+def test_a_new_member_prefers_the_clusters_etcd_minor_version(
+    on_path: str, cluster: str, expected: str
+) -> None:
     """It is the cluster's minor version if the host has that."""
     assert choose_bundled_etcd(("3.5", "3.6"), on_path, cluster) == expected
     assert choose_bundled_etcd((), on_path, cluster) == ""
 
 
-def test_units_are_retargeted() -> None:
+def test_retargeting_changes_only_the_python_of_drays_own_units() -> None:
     """Only the Python changes, and only in a unit that dray wrote."""
     packaged = "[Unit]\n[Service]\nExecStart=/opt/dray/bin/dray node run\nNice=5\n"
     old, new = (

@@ -1,4 +1,4 @@
-"""What a machine lacks, as people read it."""
+"""Missing host requirements are reported with their fixes."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def said(machine: HostFacts, plan: SetupPlan = PLAN) -> str:
     return report(check_requirements(machine, plan))
 
 
-def test_a_machine_in_order() -> None:
+def test_a_suitable_host_has_no_findings() -> None:
     """Nothing is said of it."""
     assert said(MACHINE) == ""
 
@@ -98,13 +98,13 @@ def test_one_command_installs_everything(ids: tuple[str, ...], command: str) -> 
     assert len(lines) == len(PROGRAMS) + 1 + 2
 
 
-def test_a_machine_without_systemd() -> None:
+def test_alpine_gets_openrc_commands() -> None:
     """Alpine starts services with OpenRC."""
     alpine = replace(BARE, os_ids=("alpine",), services=InitSystem.OPENRC)
     assert said(alpine).endswith("etcd docker && rc-update add docker && rc-service docker start")
 
 
-def test_an_unknown_distribution() -> None:
+def test_missing_programs_are_named_on_an_unknown_distribution() -> None:
     """What is missing is named, and where it is found if packages of it are rare."""
     lines = said(replace(BARE, os_ids=())).splitlines()
     assert "problem  the program ip is missing" in lines
@@ -184,13 +184,13 @@ SINGLE_PROBLEMS = [
 
 
 @pytest.mark.parametrize(("machine", "line"), SINGLE_PROBLEMS)
-def test_one_thing_is_wrong(machine: HostFacts, line: str) -> None:
+def test_a_single_problem_is_one_line_with_its_fix(machine: HostFacts, line: str) -> None:
     """It is said in one line, with the command that mends it if there is one."""
     (found,) = said(machine).splitlines()
     assert found.startswith(line)
 
 
-def test_packages_beside_programs() -> None:
+def test_kernel_modules_and_time_sync_join_the_install_command() -> None:
     """The kernel's missing modules and a time service are in the same command."""
     machine = replace(
         MACHINE,
@@ -202,7 +202,7 @@ def test_packages_beside_programs() -> None:
     assert said(machine).endswith(f"\n  {command}")
 
 
-def test_a_try_that_goes_on() -> None:
+def test_a_resumed_setup_ignores_its_own_leftovers() -> None:
     """After a failure neither the files nor the daemons of the first try are in the way."""
     machine = replace(
         MACHINE,
@@ -239,7 +239,7 @@ SELINUX = {"SecurityOptions": ["name=seccomp,profile=builtin", "name=selinux"]}
     ],
     ids=["snap", "moved-snap", "enforcing", "permissive", "unlabelled"],
 )
-def test_engines_that_hide_mounted_files(
+def test_an_engine_that_hides_mounts_blocks_joining_but_not_recovery(
     info: dict[str, object], is_enforcing: bool, start: str
 ) -> None:
     """They keep a host from becoming a node, but never a node from recovering."""
@@ -275,7 +275,9 @@ def check_for_encryption(machine: HostFacts, need: EncryptionNeed):
         (replace(WITH_WG, holders={"7409/udp": "vpn (process 7)"}), "in use by vpn"),
     ],
 )
-def test_a_host_that_cannot_encrypt(machine: HostFacts, text: str, need: EncryptionNeed) -> None:
+def test_missing_wireguard_is_fatal_only_if_encryption_is_required(
+    machine: HostFacts, text: str, need: EncryptionNeed
+) -> None:
     """It is refused only if encryption is required, and is told the fix either way."""
     [finding] = check_for_encryption(machine, need)
     assert finding.prevents_encryption
@@ -285,7 +287,7 @@ def test_a_host_that_cannot_encrypt(machine: HostFacts, text: str, need: Encrypt
 
 
 @pytest.mark.parametrize("machine", [WITH_WG, WITH_WIREGUARD_GO])
-def test_a_host_that_can_encrypt(machine: HostFacts) -> None:
+def test_kernel_or_userspace_wireguard_satisfies_the_check(machine: HostFacts) -> None:
     """The kernel's module and wireguard-go both do."""
     assert check_for_encryption(machine, EncryptionNeed.REQUIRED) == ()
 
@@ -298,7 +300,7 @@ def test_a_host_that_can_encrypt(machine: HostFacts) -> None:
         (("4790/udp", "7409/udp"), EncryptionNeed.PREFERRED, False),
     ],
 )
-def test_a_firewall_that_was_opened_for_plain_text(closed, need, prevents) -> None:
+def test_a_firewall_open_only_for_plaintext_still_allows_joining(closed, need, prevents) -> None:
     """The nodes of an older script must still be able to join; a closed firewall says nothing."""
     [finding] = check_for_encryption(replace(WITH_WG, closed={"ufw": closed}), need)
     assert (finding.prevents_encryption, finding.is_fatal) == (prevents, False)

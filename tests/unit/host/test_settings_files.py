@@ -1,4 +1,4 @@
-"""Commands write the settings of daemons, and leave alone what people have added."""
+"""Commands write the daemons' settings, and keep those that users have added."""
 
 import tomllib
 
@@ -17,7 +17,7 @@ def layout(tmp_path):
     return found
 
 
-def test_what_people_have_added_stays(layout):
+def test_user_added_settings_are_kept(layout):
     """Plain text and a login do not: they belong to an etcd of one's own."""
     layout.node_settings_file.write_text(
         'name = "n1"\ninsecure = true\nreserve_memory = "1g"\n[labels]\ndisk = "ssd"\n'
@@ -49,7 +49,7 @@ def test_a_broken_file_is_not_replaced(layout):
     assert layout.node_settings_file.read_text() == "name = n1"
 
 
-def test_variables_that_would_win_over_the_file_go(layout):
+def test_variables_that_would_override_the_file_are_removed(layout):
     """The others stay, with their comments; a file of which nothing is left goes."""
     file = layout.settings_directory / "node.env"
     assert not remove_overriding_env_vars(layout, "node", ["name"])

@@ -1,4 +1,4 @@
-"""Units and the Docker Engine's settings of a machine say what they should."""
+"""The contents of systemd units and of the Docker Engine's settings."""
 
 from __future__ import annotations
 
@@ -41,7 +41,9 @@ def test_a_unit_starts_the_command_that_it_is_given() -> None:
     ],
     ids=["just started", "ends again and again", "long ago", "waits for its restart", "failed"],
 )
-def test_whether_a_unit_runs(state: str, restarts: int, since_s: float, expected: bool) -> None:
+def test_a_just_restarted_unit_does_not_count_as_running(
+    state: str, restarts: int, since_s: float, expected: bool
+) -> None:
     """One that systemd has just started again does not count yet."""
     properties = (
         f"ActiveState={state}\nNRestarts={restarts}\n"
@@ -50,14 +52,14 @@ def test_whether_a_unit_runs(state: str, restarts: int, since_s: float, expected
     assert is_unit_running(properties, 100.0) is expected
 
 
-def test_a_unit_that_there_is_not_does_not_run() -> None:
+def test_a_missing_unit_is_not_running() -> None:
     """What systemd says of it has no times."""
     assert not is_unit_running("ActiveState=inactive\nActiveEnterTimestampMonotonic=\n", 100.0)
     assert not is_unit_running("", 100.0)
 
 
 @pytest.mark.parametrize("before", ["", " \n", '{"log-driver": "local"}', "{}"])
-def test_live_restore_is_added_to_what_there_is(before: str) -> None:
+def test_adding_live_restore_keeps_other_settings(before: str) -> None:
     """Other settings stay, and it is seen later that nothing else has changed."""
     assert explain_live_restore_conflict(before) == ""
     now = with_live_restore(before)
@@ -76,6 +78,6 @@ def test_live_restore_is_added_to_what_there_is(before: str) -> None:
         ('{"live-restore": false}', "switches live-restore off"),
     ],
 )
-def test_what_somebody_wrote_into_the_engines_settings_is_respected(text: str, reason: str) -> None:
+def test_unreadable_or_opposing_engine_settings_are_left_alone(text: str, reason: str) -> None:
     """A file that cannot be read, or that says no, is left alone."""
     assert explain_live_restore_conflict(text) == reason

@@ -85,7 +85,9 @@ class _FakeHost(_FakeClock):
         ((NEVER, NEVER, NEVER), True, True, "not ready after 15 s", 15.2),
     ],
 )
-async def test_a_broken_daemon_goes_back_in_time(script, is_urgent, is_busy, reason, within_s):
+async def test_a_crashing_daemon_is_rolled_back_promptly(
+    script, is_urgent, is_busy, reason, within_s
+):
     """A crash is noticed at once, and the next daemon is not touched."""
     host = _FakeHost(node=script, scheduler=(0.0, NEVER, NEVER), is_busy=is_busy)
     with pytest.raises(StepFailed, match=reason) as raised:
@@ -95,7 +97,7 @@ async def test_a_broken_daemon_goes_back_in_time(script, is_urgent, is_busy, rea
     assert list(host.started_s) == ["node"]
 
 
-async def test_a_slow_host_is_not_hurried():
+async def test_only_idle_time_counts_against_a_slow_host():
     """Only idle time counts against a short lease."""
     host = _FakeHost(node=(12.0, NEVER, NEVER), is_busy=True)
     await host.switch(is_urgent=True)
@@ -162,7 +164,7 @@ def foreign_command(units, request):
 
 
 @pytest.mark.usefixtures("foreign_command")
-async def test_a_command_of_the_administrator_is_refused(tmp_path):
+async def test_a_unit_with_a_custom_command_is_refused(tmp_path):
     """It would keep starting another installation."""
     with pytest.raises(FailedPrecondition, match="by hand"):
         await SystemdTrials(HostLayout(tmp_path)).check("node")

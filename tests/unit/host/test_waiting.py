@@ -1,4 +1,4 @@
-"""What waits for a cluster's machines bears a while in which etcd or a scheduler is silent."""
+"""Waiting for nodes tolerates a temporarily unresponsive etcd or scheduler."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Client:
         )
 
 
-def test_a_slow_scheduler_ends_no_dray_secure(
+def test_a_slow_scheduler_does_not_fail_dray_secure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its etcd gets another server meanwhile, and its calls take longer than they may."""
@@ -81,7 +81,7 @@ def test_an_etcd_server_that_has_not_started_has_no_name(
     assert found == {"n1": ("https://192.0.2.1:7405",)}
 
 
-def test_an_address_that_can_be_bound_is_not_always_the_machines() -> None:
+def test_a_bindable_address_is_not_always_local() -> None:
     """Linux lets programs bind all of 127.0.0.0/8, and others where it is told to."""
     assert readdressing._is_local_host("127.0.0.1")
     assert not readdressing._is_local_host("127.0.0.77")

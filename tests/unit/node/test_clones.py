@@ -71,7 +71,7 @@ def _rig(tmp_path, monkeypatch):
     return rig
 
 
-async def test_a_restart_of_the_daemon_asks_nobody(rig):
+async def test_a_daemon_restart_skips_the_clone_check(rig):
     """Upgrades are as fast as before, also without a leader."""
     async with rig.starting(BEFORE) as task:
         assert await rig.is_admitted(task)

@@ -31,7 +31,7 @@ class Follower:
             self.heard.append((round(self._clock.monotonic_s() - self._begin_s, 2), slots))
 
 
-async def test_growth_is_told_once_a_second() -> None:
+async def test_added_endpoints_are_batched_once_a_second() -> None:
     """The first endpoint and the first addition are told at once, further ones together."""
     gossip, clock = Gossip(), ManualClock()
     follower = Follower(gossip, clock)
@@ -48,7 +48,7 @@ async def test_growth_is_told_once_a_second() -> None:
     assert follower.heard[-1][1] == list(range(1, 9))
 
 
-async def test_what_is_gone_is_told_at_once_with_all_that_waits() -> None:
+async def test_a_removal_is_delivered_at_once_with_pending_changes() -> None:
     """A withdrawal, a death and the first endpoint of a service wait for nothing."""
     gossip, clock = Gossip(), ManualClock()
     follower = Follower(gossip, clock)
@@ -89,7 +89,7 @@ async def test_after_a_withdrawal_an_addition_does_not_wait() -> None:
     assert [heard for heard in follower.heard if heard[0] >= 10.0] == [(10.0, [1]), (10.3, [1, 2])]
 
 
-async def test_who_asks_for_another_view_is_told_at_once() -> None:
+async def test_a_reader_with_an_outdated_view_is_notified_at_once() -> None:
     """A follower that begins again has not seen what was told last: it waits for nothing."""
     gossip, clock = Gossip(), ManualClock()
     views = DebouncedViewSource(gossip, clock)

@@ -31,12 +31,12 @@ def said(done: HostDiagnosis) -> tuple[int, list[str]]:
     return status, out.getvalue().splitlines()
 
 
-def test_a_machine_that_is_well() -> None:
+def test_a_healthy_host_reports_no_problems() -> None:
     """One line, and success."""
     assert said(WELL) == (0, ["no problems found"])
 
 
-def test_what_the_daemon_repairs_is_shown_with_a_command() -> None:
+def test_automatic_repairs_are_shown_as_commands() -> None:
     """Everything that a lost tunnel brings with it, each as one would type it."""
     observed = without_link("dray-vx")
     status, lines = said(
@@ -52,7 +52,7 @@ def test_what_the_daemon_repairs_is_shown_with_a_command() -> None:
     assert lines[-1].startswith("a running daemon (`dray node run`) runs these")
 
 
-def test_commands_are_complete() -> None:
+def test_each_repair_step_has_a_complete_command() -> None:
     """Whoever copies one does what the daemon would do."""
     cases = {
         RepairStep(RepairStepKind.LOAD_KERNEL_MODULE, "br_netfilter", ""): "modprobe br_netfilter",
@@ -73,7 +73,7 @@ def test_commands_are_complete() -> None:
     assert {step: format_repair_command(step, CONFIG, RIGHT) for step in cases} == cases
 
 
-def test_what_only_a_person_can_do_is_said() -> None:
+def test_problems_that_need_an_operator_name_the_next_step() -> None:
     """The plan's own sentences name the next step."""
     status, lines = said(
         replace(WELL, repair_plan=RepairPlan(blocking_problems=("a route collides: change it",)))
@@ -81,14 +81,14 @@ def test_what_only_a_person_can_do_is_said() -> None:
     assert (status, lines) == (1, ["problem  a route collides: change it", "1 problem"])
 
 
-def test_an_engine_that_does_not_answer() -> None:
+def test_an_unresponsive_engine_is_reported_first() -> None:
     """It is the first thing that is named."""
     _, lines = said(replace(WELL, engine_problem="the Docker Engine does not answer"))
     assert lines[0] == "problem  the Docker Engine does not answer"
     assert lines[1].startswith("repair   start the Docker Engine")
 
 
-def test_a_table_that_somebody_has_changed() -> None:
+def test_a_modified_firewall_table_is_reported() -> None:
     """Lost chains, nodes that are shut out, and strangers that are let in."""
     changed = replace(WELL, nftables_chains=WELL.nftables_chains - {"forward", "pre"})
     _, lines = said(changed)
@@ -101,7 +101,7 @@ def test_a_table_that_somebody_has_changed() -> None:
     assert "systemctl restart dray-node" in lines[1]
 
 
-def test_a_peer_that_is_silent() -> None:
+def test_a_silent_peer_is_reported_with_the_port_to_open() -> None:
     """Its address and the port to open are named."""
     _, lines = said(replace(WELL, unresponsive_peers=(CONFIG.peers[1],)))
     assert lines == [
@@ -158,7 +158,7 @@ TRIED: dict[str, tuple[ConnectivityReport, str, str]] = {
 
 
 @pytest.mark.parametrize("case", TRIED)
-def test_what_does_not_pass_is_named(case: str) -> None:
+def test_blocked_traffic_is_reported_with_its_fix(case: str) -> None:
     """With the command that mends it, or the sentence says what to do."""
     trials, problem, repair = TRIED[case]
     status, lines = said(replace(WELL, connectivity=trials))

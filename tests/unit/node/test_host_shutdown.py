@@ -26,6 +26,8 @@ REBOOT = """\
     ],
     ids=["reboot", "kexec", "power off", "restart of the daemon", "called off", "no job"],
 )
-def test_jobs_of_systemd(jobs: str, stop: HostShutdownKind | None) -> None:
+def test_only_systemds_shutdown_jobs_mean_a_host_shutdown(
+    jobs: str, stop: HostShutdownKind | None
+) -> None:
     """Only what systemd starts on its way down means that the machine goes down."""
     assert parse_shutdown_job(jobs) is stop

@@ -36,7 +36,7 @@ def run_round(last, name, snapshot_id, parent_id):
             pass
 
 
-async def test_it_ends_when_a_holder_has_a_snapshot_from_after_the_stop():
+async def test_the_wait_ends_when_a_holder_has_a_snapshot_from_after_the_stop():
     """One that began earlier does not count, and neither does one that was only sent."""
     last = LastSnapshots(clock := SteppedClock())
     with last.observe(command("SNAPSHOT", "db", "early")):
@@ -52,7 +52,7 @@ async def test_it_ends_when_a_holder_has_a_snapshot_from_after_the_stop():
 
 
 @pytest.mark.parametrize(("sent", "waited_s"), [("db", TIMEOUT_S), ("other", IDLE_TIMEOUT_S)])
-async def test_it_gives_up(sent, waited_s):
+async def test_the_wait_for_last_snapshots_times_out(sent, waited_s):
     """Soon if no round begins, as without a leader; later during a transfer."""
     last = LastSnapshots(clock := SteppedClock())
     with last.observe(command("SEND", sent, "early")):

@@ -17,7 +17,7 @@ URL: Final = "https://a.test"
 ROUTE: Final = f'project="shop",service="web",url="{URL}"'
 
 
-def test_counts_are_told_by_name() -> None:
+def test_node_metrics_are_exported_with_names_and_types() -> None:
     """Counts, members by state and the lateness of gossip's loop are there, each with a type."""
     counts = GossipCounters(probes=7, suspicions=2, refutations=1, false_alarms=1)
     metrics = NodeMetrics(

@@ -53,7 +53,7 @@ async def kept():
     running.cancel()
 
 
-async def test_a_new_peer_is_taken_at_once():
+async def test_a_new_peer_is_applied_at_once():
     """After a calm nothing is waited for."""
     async with kept() as machine:
         machine.gossip.store.put_member(member("c"))
@@ -62,7 +62,7 @@ async def test_a_new_peer_is_taken_at_once():
         assert machine.made == [("first", 2), ("first", 3)]
 
 
-async def test_a_rollout_costs_few_looks():
+async def test_a_rollout_causes_few_peer_scans():
     """Each look goes through all members, and endpoints are nothing to the network's peers."""
     async with kept() as machine:
         for slot in range(1, 101):
@@ -72,7 +72,7 @@ async def test_a_rollout_costs_few_looks():
         assert machine.made == [("first", 2)]
 
 
-async def test_a_configuration_that_comes_meanwhile_is_made_too():
+async def test_a_config_that_arrives_during_a_reconcile_is_applied():
     """No news of gossip has to follow it."""
     async with kept() as machine:
         machine.configure("second")
@@ -82,7 +82,7 @@ async def test_a_configuration_that_comes_meanwhile_is_made_too():
         assert [config for config, _ in machine.made] == ["first", "second", "third"]
 
 
-async def test_what_was_half_made_is_made_anew():
+async def test_a_partly_applied_config_is_applied_again():
     """Also if what is wanted by then was there before."""
     async with kept() as machine:
         machine.refused = {"second"}

@@ -27,7 +27,9 @@ MIB, GIB = 1024**2, 1024**3
         pytest.param(Space(2 * GIB, GIB, 0, 4 * GIB), 0, 2816 * MIB, id="for metadata"),
     ],
 )
-def test_planned_size(space: Space, data_bytes: int, size_bytes: int) -> None:
+def test_pool_headroom_follows_free_disk_and_pool_size(
+    space: Space, data_bytes: int, size_bytes: int
+) -> None:
     """The headroom follows the free disk and the pool's size."""
     assert plan_size(space, data_bytes) == size_bytes
 
@@ -36,7 +38,9 @@ def test_planned_size(space: Space, data_bytes: int, size_bytes: int) -> None:
     ("total_gib", "free_gib", "setting_gib", "limit_gib"),
     [(1000, 64, None, 60), (20, 10, None, 8), (1000, 1, None, 0), (99, 9, 50, 7), (99, 9, 3, 3)],
 )
-def test_size_limit(tmp_path, monkeypatch, total_gib, free_gib, setting_gib, limit_gib) -> None:
+def test_the_pool_size_limit_never_fills_the_disk(
+    tmp_path, monkeypatch, total_gib, free_gib, setting_gib, limit_gib
+) -> None:
     """A large disk that is mostly used still has space for the pool, and is never filled."""
     disk = SimpleNamespace(total=total_gib * GIB, free=free_gib * GIB)
     monkeypatch.setattr(grower.shutil, "disk_usage", lambda _: disk)

@@ -1,4 +1,4 @@
-"""A node lets its machine into the cluster again, by the command that people type."""
+"""A node rejoins its cluster by running `dray join`."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ TOKEN = "DRAY-1-SECRET"
 
 @pytest.mark.parametrize("has_systemd", [False, True])
 @pytest.mark.parametrize("is_manager", [False, True])
-def test_the_command_is_one_that_dray_takes(has_systemd, is_manager):
+def test_the_rejoin_command_parses_and_hides_the_token(has_systemd, is_manager):
     """Nobody who lists processes sees the token."""
     import argparse
 

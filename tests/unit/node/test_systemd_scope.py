@@ -21,7 +21,7 @@ COMMAND = ("python3", "-m", "dray.node.dns.child")
     ],
     ids=["cgroup v2", "cgroup v1", "a terminal", "no systemd"],
 )
-def test_outside_of_the_unit(
+def test_a_long_lived_process_starts_outside_the_daemons_unit(
     cgroup: str, leaves: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What is in a service's control group would be killed with it, so that is left."""

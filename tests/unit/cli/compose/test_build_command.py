@@ -1,4 +1,4 @@
-"""Every key below `build:` is told to Docker, and images are built when they must be."""
+"""Every key below `build:` is passed to Docker, and images are built when needed."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def _command(**options: Any) -> tuple[str, ...]:
     return make_build_command(build, _SECRETS, {"web": "shop-web", "db": "shop-db"}).command
 
 
-def test_every_key_of_a_build_is_tried() -> None:
+def test_the_test_table_covers_every_build_key() -> None:
     """The table above has every key that the client carries out."""
     keys = {
         row.path.removeprefix(_PREFIX)
@@ -84,7 +84,7 @@ def test_every_key_of_a_build_is_tried() -> None:
 
 
 @pytest.mark.parametrize("key", TOLD)
-def test_a_key_of_a_build_is_told_to_docker(key: str) -> None:
+def test_a_build_key_becomes_its_docker_flag(key: str) -> None:
     """Its flag, and nothing else, is added to the command; the context comes last."""
     value, told = TOLD[key]
     command = list(_command(**{key: value}))
@@ -96,13 +96,13 @@ def test_a_key_of_a_build_is_told_to_docker(key: str) -> None:
     assert command[-1] == ("/elsewhere" if key == "context" else "/src")
 
 
-def test_what_only_buildkit_knows_goes_to_its_command() -> None:
+def test_only_buildkit_features_use_the_buildkit_command() -> None:
     """Everything else works with the plain command, which every Docker has."""
     assert _command()[:2] == ("docker", "build")
     assert _command(sbom="true")[:4] == ("docker", "buildx", "build", "--load")
 
 
-def test_a_dockerfile_of_a_remote_context_is_named_as_it_is() -> None:
+def test_the_dockerfile_path_of_a_remote_context_is_unchanged() -> None:
     """Docker looks for it in what it fetches."""
     command = _command(context="https://example.org/src.git", dockerfile="a/D")
     assert command[-3:] == ("--file", "a/D", "https://example.org/src.git")
@@ -125,7 +125,7 @@ def docker(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return command
 
 
-def test_an_engine_that_is_away_holds_up_no_images_of_registries(docker: Path) -> None:
+def test_registry_images_need_no_local_engine(docker: Path) -> None:
     """With --no-build the machine need not have one: the nodes pull."""
     docker.write_text("#!/bin/sh\necho 'Cannot connect to the Docker daemon' >&2; exit 1\n")
     project = ProjectSpec("shop", (a_service("web", image="shop/web:1"),))
@@ -138,7 +138,7 @@ def test_an_engine_that_is_away_holds_up_no_images_of_registries(docker: Path) -
     )
 
 
-def test_an_engine_that_hangs_is_told(docker: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_hanging_engine_is_reported(docker: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It ends the command with a sentence, as any other failure of Docker."""
     docker.write_text("#!/bin/sh\nexec sleep 60\n")
     monkeypatch.setattr("dray.deploy.images.docker_client.ENGINE_TIMEOUT_S", 0.1)
@@ -153,7 +153,7 @@ def test_why_the_docker_command_cannot_connect_is_reported(docker: Path) -> None
         inspect_local_images(["shop-web"])
 
 
-def test_what_others_build_on_is_built_first() -> None:
+def test_base_images_are_built_first() -> None:
     """Also when only the others are asked for; a circle ends."""
     base = {"additional_contexts": {"base": "service:zbase"}}
     circle = {"additional_contexts": {"web": "service:web"}}
@@ -165,7 +165,7 @@ def test_what_others_build_on_is_built_first() -> None:
     assert len(order_builds_by_dependency(builds, {"web", "other", "zbase"})) == 3
 
 
-def test_what_is_built() -> None:
+def test_only_missing_always_built_or_forced_images_are_built() -> None:
     """What is missing, what asks for it each time, and all with --build."""
     builds = [Build(name, f"shop-{name}", {}) for name in ("a", "b", "c")]
     services: dict[str, Any] = {"a": {}, "b": {}, "c": {"pull_policy": "build"}}

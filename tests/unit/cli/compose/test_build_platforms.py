@@ -115,7 +115,7 @@ def test_a_mixed_cluster_gets_its_commonest_platform_and_keeps_it(laptop):
     assert laptop.up(AMD, AMD, ARM, service=replace(WEB, placement=only)) == (ARM,)
 
 
-def test_the_users_choice_comes_first(laptop):
+def test_an_explicit_platform_overrides_the_default(laptop):
     """`platform` overrides the variable, which `build.platforms` must include."""
     assert laptop.up(AMD, AMD, ARM, default=ARM) == (ARM,)
     laptop.up(

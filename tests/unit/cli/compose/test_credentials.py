@@ -34,7 +34,7 @@ def _found(folder: Path, config: Any, *registries: str) -> dict[str, Any]:
         ("HOST/app", "HOST"),
     ],
 )
-def test_the_registry_of_a_reference(reference: str, registry: str) -> None:
+def test_the_registry_is_parsed_from_an_image_reference(reference: str, registry: str) -> None:
     """A first part with a dot or a port is a host; all else is Docker's own registry."""
     assert registry_of(reference) == registry
     assert names_registry(reference) == (
@@ -49,7 +49,7 @@ def test_entries_are_found_by_host(tmp_path: Path) -> None:
     assert found == {"docker.io": AUTH, "registry.example:5000": AUTH}
 
 
-def test_no_file_is_no_credentials(tmp_path: Path) -> None:
+def test_a_missing_docker_config_gives_no_credentials(tmp_path: Path) -> None:
     """A machine where nobody logged in."""
     assert read_registry_credentials(["docker.io"], {"HOME": str(tmp_path)}) == {}
 
@@ -61,7 +61,9 @@ def test_a_malformed_file_is_named(tmp_path: Path) -> None:
         read_registry_credentials(["docker.io"], {"DOCKER_CONFIG": str(tmp_path)})
 
 
-def test_a_helper_is_asked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_credentials_are_read_from_a_credential_helper(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """What it gives becomes an entry of the form that nodes take; no entry gives nothing."""
     program = tmp_path / "docker-credential-mine"
     program.write_text(
@@ -97,7 +99,7 @@ AZURE = {"auth": _auth("0000", ""), "identitytoken": "refresh"}
     ],
     ids=["az acr login", "token", "bearer", "old", "folded", "empty", "no login", "nothing"],
 )
-def test_what_an_entry_may_hold(
+def test_tokens_are_kept_and_empty_logins_are_dropped(
     tmp_path: Path, entry: dict[str, str], expected: dict[str, str] | None
 ) -> None:
     """Tokens are kept beside a name; what logs in to nothing is no entry."""
@@ -105,7 +107,7 @@ def test_what_an_entry_may_hold(
     assert found.get("registry.example") == expected
 
 
-def test_old_files_have_addresses_for_hosts(tmp_path: Path) -> None:
+def test_legacy_url_keys_match_their_registry_host(tmp_path: Path) -> None:
     """What older releases of Docker wrote still counts, behind an entry of the host's own."""
     config = {"auths": {"https://registry.example:5000/v1/": AUTH, "http://other.example": AUTH}}
     found = _found(tmp_path, config, "registry.example:5000", "other.example", "registry.example")
@@ -132,7 +134,7 @@ def test_only_the_registries_that_are_asked_for_can_fail(tmp_path: Path) -> None
     ],
     ids=["first", "of another", "broken", "no object"],
 )
-def test_the_variable_counts_before_the_file(
+def test_docker_auth_config_overrides_the_file(
     tmp_path: Path, variable: Any, expected: str, told: str
 ) -> None:
     """Pipelines bring their logins in DOCKER_AUTH_CONFIG. A broken one is told, never shown."""
@@ -146,7 +148,7 @@ def test_the_variable_counts_before_the_file(
     assert "secret" not in "".join(warnings)
 
 
-def test_helpers_of_one_registry_and_of_all(
+def test_a_per_registry_helper_overrides_the_default_helper(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One registry's helper counts before that of all; one without a name means the file."""
@@ -177,7 +179,7 @@ def test_helpers_of_one_registry_and_of_all(
         ("the keychain is locked", 1),
     ],
 )
-def test_a_helper_that_fails_is_told(
+def test_a_failing_credential_helper_is_only_a_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, said: str, warnings: int
 ) -> None:
     """Public images need no login, so it stops nobody; that there is none is no news."""

@@ -1,4 +1,4 @@
-"""Data that `docker compose` left on this machine is kept from being replaced by nothing."""
+"""A deployment does not replace local `docker compose` volumes with empty ones."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def check(cluster: Cluster, service: ServiceSpec, volume: str = "shop_data
     await check_existing_compose_volumes(cluster, project)  # type: ignore[arg-type]
 
 
-async def test_a_database_does_not_begin_empty_elsewhere() -> None:
+async def test_starting_empty_elsewhere_is_refused_when_a_local_volume_exists() -> None:
     """The message names what there is, and what to write."""
     with pytest.raises(
         FailedPrecondition, match=r"has shop_data .* may run db on another"
@@ -92,7 +92,7 @@ async def test_a_volume_on_a_node_is_left_to_the_cluster() -> None:
     await check(Cluster(volumes=["shop_data"]), with_volume(Placement()))
 
 
-async def test_nothing_else_is_refused() -> None:
+async def test_deployments_that_abandon_no_local_volume_are_accepted() -> None:
     """One node, a project that the cluster has, a place that is named, and other volumes."""
     await check(Cluster(1), with_volume(Placement()))
     await check(Cluster(has_project=True), with_volume(Placement()))

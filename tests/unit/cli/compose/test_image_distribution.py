@@ -88,7 +88,7 @@ async def test_older_nodes_and_multi_platform_images_get_whole_uploads():
     assert whole == [("client", "n1", 0), ("client", "n2", 0)]
 
 
-async def test_a_failed_partial_load_is_repeated_whole():
+async def test_a_failed_partial_load_is_retried_with_the_full_image():
     """For an upload and for a copy."""
     partial = [("client", "n1", 2), ("n1", "n2", 2)]
     nodes = Nodes(2, 2, failures=dict.fromkeys(partial, InvalidRequest("lacks a layer")))

@@ -26,7 +26,7 @@ from tests.support.builders import a_node, a_service
 ID = "sha256:0123456789abcdef0123"
 
 
-def test_what_an_image_is_called() -> None:
+def test_a_content_based_name_keeps_or_shortens_the_tag() -> None:
     """Its tag is kept, but for `latest`, and shortened where both would be too long."""
     assert sent_reference("shop-web", ID) == "shop-web:dray-0123456789ab"
     assert sent_reference("shop-web:latest", ID) == "shop-web:dray-0123456789ab"
@@ -65,7 +65,7 @@ def test_only_images_without_a_registry_are_sent() -> None:
         ("docker.io/me/web:1", "me/web"),
     ],
 )
-def test_what_its_registry_calls_an_image(reference: str, told: str) -> None:
+def test_the_digest_comes_from_the_references_own_repository(reference: str, told: str) -> None:
     """The digest is that of the reference's own repository, however Docker writes it."""
     shown = {"Id": ID, "RepoDigests": ["elsewhere.example/web@sha256:aa", f"{told}@sha256:fe"]}
     assert _parse_inspection(reference, shown) == LocalImage(ID, "sha256:fe")
@@ -87,7 +87,7 @@ def _shown(image_id: str, store: str, **fields: object) -> dict[str, Any]:
     }
 
 
-def test_a_build_that_comes_to_the_same_is_the_same_image() -> None:
+def test_an_identical_rebuild_is_the_same_image() -> None:
     """The id of containerd's store covers when it was built; that of the older one does not."""
     first = _parse_inspection("web", _shown("sha256:aa", "containerd"))
     again = _shown(

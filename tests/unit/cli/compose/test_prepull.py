@@ -1,4 +1,4 @@
-"""`dray up` has new images fetched before it changes anything, and stops for a wrong name."""
+"""`dray up` pulls new images before it changes anything, and fails on a wrong name."""
 
 from __future__ import annotations
 
@@ -132,14 +132,14 @@ def with_image(reference: str, policy: PullPolicy) -> ServiceSpec:
     ],
     ids=["unchanged", "new service", "sent", "never", "moves", "none"],
 )
-async def test_nothing_else_is_fetched(service: ServiceSpec) -> None:
+async def test_no_pull_is_requested_when_none_is_needed(service: ServiceSpec) -> None:
     """It costs one question."""
     cluster = Nodes("n1")
     assert await fetch(cluster, service) == ""
     assert (cluster.asked, cluster.calls) == ([], 1)
 
 
-async def test_what_does_not_run_has_nothing_to_lose() -> None:
+async def test_services_that_are_not_running_get_no_prepull() -> None:
     """Neither a new project nor one whose tasks are not up."""
     cluster = Nodes()
     assert await fetch(cluster) == ""
@@ -150,7 +150,7 @@ async def test_what_does_not_run_has_nothing_to_lose() -> None:
     assert cluster.asked == []
 
 
-async def test_an_image_that_is_nowhere_ends_the_command() -> None:
+async def test_a_nonexistent_image_fails_the_command() -> None:
     """The message names it and its place in the file. One that a node has may run there."""
     away = Unavailable("no such host")
     cluster = Nodes("n1", "n2", answers={"n1": away, "n2": GONE})
@@ -174,7 +174,7 @@ async def test_an_image_that_is_nowhere_ends_the_command() -> None:
     ],
     ids=["node away", "node gone", "last release", "slow"],
 )
-async def test_nothing_else_keeps_it_from_going_on(
+async def test_other_pull_failures_do_not_block_the_deployment(
     answer: DrayError | str, told: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The image is then fetched when its task begins, as ever."""
@@ -185,7 +185,7 @@ async def test_nothing_else_keeps_it_from_going_on(
     assert bool(rest) is bool(told)
 
 
-async def test_a_registry_that_is_away_is_not_asked_by_every_node() -> None:
+async def test_an_unreachable_registry_is_not_retried_on_every_node() -> None:
     """They would only take as long to say the same; nothing is stopped for an image like that."""
     names = [f"n{number}" for number in range(1, 10)]
     silent = Unavailable("no such host", context={"image": NEW})

@@ -67,7 +67,7 @@ def written(listing: SwarmSnapshot, *ended: str, strangers: Sequence[str] = ()) 
     )
 
 
-def test_a_service_with_everything_comes_to_the_same() -> None:
+def test_a_service_with_all_options_survives_export_to_compose() -> None:
     """Also after what goes without saying was left out."""
     spec: Json = copy.deepcopy(SPEC)
     container = spec["TaskTemplate"]["ContainerSpec"]
@@ -121,7 +121,7 @@ SHOP = SwarmSnapshot(
 )
 
 
-def test_a_small_stack_is_a_small_file(check_text: Any) -> None:
+def test_a_small_stack_exports_to_a_minimal_file(check_text: Any) -> None:
     """It reads like one that somebody has written."""
     check_text(dump_config_yaml(written(SHOP).compose_file))
     loaded(written(SHOP))
@@ -164,7 +164,7 @@ NFS: Json = {"VolumeOptions": {"DriverConfig": {"Options": {"type": "nfs", "devi
         "memory",
     ],
 )
-def test_data_stays_where_it_is(
+def test_a_local_volume_pins_its_service_to_its_node(
     mount: Json, nodes: tuple[str, ...], mode: Json, held: list[str], external: list[bool]
 ) -> None:
     """A volume on one machine is never recreated, and holds its service there."""
@@ -181,7 +181,7 @@ def test_data_stays_where_it_is(
     [(["n2"], ["== n2"]), (["n1", "n2"], ["!= n3", "!= n9"])],
     ids=["one", "several"],
 )
-def test_what_was_stopped_to_move_stays_where_its_data_is(
+def test_a_suspended_service_is_pinned_to_the_node_with_its_data(
     homes: Sequence[str], held: Sequence[str]
 ) -> None:
     """The Swarm knows no task of it any more; dray may have machines that the Swarm has not."""
@@ -210,7 +210,7 @@ def test_a_machine_that_joined_the_swarm_again_keeps_its_service() -> None:
     assert [each.value for each in project.services[0].placement.constraints] == ["n3"]
 
 
-def test_volumes_with_placeholders_get_keys_that_files_can_have() -> None:
+def test_templated_volume_names_get_valid_distinct_keys() -> None:
     """Each its own."""
     names = ["shop_data-{{.Task.Slot}}", "shop_data-{{ .Task.Slot }}", "shop_data-Task.Slot"]
     mounts = [a_mount(name) | {"Target": f"/{at}"} for at, name in enumerate(names)]
@@ -219,7 +219,7 @@ def test_volumes_with_placeholders_get_keys_that_files_can_have() -> None:
     assert {each.key for each in volumes} >= {"data-Task.Slot"}
 
 
-def test_networks_that_protect_stay_so() -> None:
+def test_internal_networks_stay_internal() -> None:
     """A hand-made one is said to be internal by each file that joins it."""
     networks = (
         a_network("shop_back", "shop", Internal=True),
@@ -245,7 +245,7 @@ def test_an_encrypted_network_keeps_its_option() -> None:
     assert found.project.networks[0].driver_opts == (("encrypted", "true"),)
 
 
-def test_services_of_no_stack() -> None:
+def test_standalone_services_keep_their_names_and_networks() -> None:
     """Each keeps its name, and reaches the others only where they share a network."""
     services = (
         a_listed_service("one"),
@@ -261,14 +261,14 @@ def test_services_of_no_stack() -> None:
     assert networks == {"one": ["one-alone"], "two": [], "three": ["outer"]}
 
 
-def test_what_has_ended_is_not_started() -> None:
+def test_a_finished_service_is_exported_under_an_inactive_profile() -> None:
     """It is in the file all the same."""
     files = written(SHOP, "db")
     assert [each.name for each in loaded(files).services] == ["web"]
     assert files.compose_file["services"]["db"]["profiles"] == ["ended"]
 
 
-def test_names_of_machines_are_those_of_dray() -> None:
+def test_node_constraints_are_rewritten_to_dray_node_names() -> None:
     """In constraints on ids and host names; others stay."""
     told = ["node.id==ID-N2", "node.hostname != n3", "node.labels.disk == ssd"]
     service = a_listed_service("shop_web", "shop", template={"Placement": {"Constraints": told}})

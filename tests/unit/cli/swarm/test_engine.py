@@ -1,4 +1,4 @@
-"""What a Swarm says through its manager's engine is read, and its secrets are handed over."""
+"""A Swarm's services and secrets are read through its manager's engine."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_a_secret_is_read_in_a_task() -> None:
     ],
     ids=["cat", "exec", "rejected", "never"],
 )
-async def test_what_fails_leaves_nothing(answers: dict[str, Any]) -> None:
+async def test_a_failed_secret_export_leaves_no_service_or_image(answers: dict[str, Any]) -> None:
     """Neither the service nor its image."""
     engine = FakeEngine(**answers)
     with pytest.raises(Exception, match=r"secret|refuses"):
@@ -70,7 +70,7 @@ async def test_what_fails_leaves_nothing(answers: dict[str, Any]) -> None:
     assert is_tidy(engine)
 
 
-async def test_a_drained_manager_hands_nothing_over() -> None:
+async def test_secrets_cannot_be_exported_on_a_drained_manager() -> None:
     """No task would begin there."""
     engine = FakeEngine(**{"GET_/nodes/n1": {"Spec": {"Availability": "drain"}}})
     with pytest.raises(FailedPrecondition, match="starts none here"):
@@ -78,7 +78,7 @@ async def test_a_drained_manager_hands_nothing_over() -> None:
     assert "POST /services/create" not in engine.asked
 
 
-async def test_a_swarm_is_read() -> None:
+async def test_the_swarm_listing_has_the_original_specs_of_suspended_services() -> None:
     """Stopped services as they were, and networks of the engine by name."""
     attached = {"Networks": [{"Target": "own"}, {"Target": "shop_default"}]}
     service = a_listed_service("shop_db", "shop", template=attached)
@@ -107,14 +107,16 @@ async def test_a_swarm_is_read() -> None:
     ],
     ids=["no manager", "broken"],
 )
-async def test_an_engine_that_refuses(reply: Response, error: type[Exception]) -> None:
+async def test_an_engine_refusal_raises_the_matching_error(
+    reply: Response, error: type[Exception]
+) -> None:
     """Who is on the wrong machine is told so."""
     engine = FakeEngine(**{"GET_/services": reply})
     with pytest.raises(error):
         await read_swarm(engine)
 
 
-async def test_what_is_stopped_goes_on_where_its_data_is() -> None:
+async def test_a_suspended_service_resumes_on_the_node_with_its_data() -> None:
     """Else the Swarm would start it on any machine, with an empty volume."""
     service = a_listed_service("db", container={"Mounts": [a_mount("data")]})
     engine = FakeEngine(

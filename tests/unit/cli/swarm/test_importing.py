@@ -1,4 +1,4 @@
-"""Files of a Swarm's stacks follow the Swarm until somebody changes them, or they have moved."""
+"""Exported stack files are regenerated until a user edits them or their migration starts."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def web(image: str, stack: str = "shop", **container: Any) -> Json:
     return a_listed_service(f"{stack}_web", stack, container={"Image": image, **container})
 
 
-def test_files_follow_the_swarm_until_somebody_changes_them(tmp_path: Path) -> None:
+def test_exported_files_are_regenerated_until_a_user_edits_them(tmp_path: Path) -> None:
     """What was deployed in between moves, too."""
     file = tmp_path / "swarm/shop/compose.yaml"
     planned(tmp_path, web("app:1"))
@@ -44,7 +44,7 @@ def test_files_follow_the_swarm_until_somebody_changes_them(tmp_path: Path) -> N
     assert "mine:1" in file.read_text()
 
 
-def test_files_of_what_is_moving_stay(tmp_path: Path) -> None:
+def test_files_of_a_stack_under_migration_are_not_regenerated(tmp_path: Path) -> None:
     """The Swarm has only a part of it when the command was broken off at the end."""
     file = tmp_path / "swarm/shop/compose.yaml"
     planned(tmp_path, web("app:1"), a_listed_service("shop_db", "shop"))
@@ -55,12 +55,12 @@ def test_files_of_what_is_moving_stay(tmp_path: Path) -> None:
     assert not plan.stacks[0].problems
 
 
-def test_an_empty_swarm_is_a_plan(tmp_path: Path) -> None:
+def test_an_empty_swarm_gives_an_empty_plan(tmp_path: Path) -> None:
     """There is no folder before."""
     assert planned(tmp_path).steps == ()
 
 
-def test_a_stack_that_no_file_can_say_stops_no_other(tmp_path: Path) -> None:
+def test_an_unconvertible_stack_does_not_block_the_others(tmp_path: Path) -> None:
     """Until somebody writes its file."""
     custom = {"Seccomp": {"Mode": "custom", "Profile": "e30="}}
     services = (web("app:1"), web("app:1", "blog", Privileges=custom))
@@ -78,7 +78,7 @@ def test_a_stack_that_no_file_can_say_stops_no_other(tmp_path: Path) -> None:
     assert not any(each.problems for each in planned(tmp_path, *services).stacks)
 
 
-def test_a_project_that_the_shell_names_is_not_every_stack(tmp_path: Path) -> None:
+def test_a_project_name_in_the_environment_does_not_rename_stacks(tmp_path: Path) -> None:
     """Each has its own name."""
     plan = planned(tmp_path, web("app:1"), COMPOSE_PROJECT_NAME="other")
     assert not plan.stacks[0].problems

@@ -1,4 +1,4 @@
-"""A command that moves a Swarm ends in order."""
+"""An interrupted Swarm migration shuts down cleanly."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.unit.cli.swarm.fakes import a_context
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-async def test_a_signal_ends_the_command_in_order(number: signal.Signals, request) -> None:
+async def test_a_signal_shuts_the_migration_down_cleanly(number: signal.Signals, request) -> None:
     """A second one does not disturb that."""
     # A test run in the background inherits ignored signals, which the command leaves ignored.
     previous = signal.signal(number, signal.SIG_DFL)

@@ -1,4 +1,4 @@
-"""Services move in an order in which nothing is lost, and come back when dray does not run them."""
+"""Swarm services migrate without data loss, and roll back if they fail on dray."""
 
 from __future__ import annotations
 
@@ -147,7 +147,7 @@ async def moved(
     return None
 
 
-async def test_nothing_ends_before_it_runs_on_dray(tmp_path: Path) -> None:
+async def test_a_swarm_service_stops_only_after_it_runs_on_dray(tmp_path: Path) -> None:
     """Ports of all machines are taken over once all is well, and given back to the file's rule."""
     world = World()
     assert await moved(tmp_path, world) is None
@@ -159,7 +159,7 @@ async def test_nothing_ends_before_it_runs_on_dray(tmp_path: Path) -> None:
     ]
 
 
-async def test_what_must_not_run_twice_ends_first(tmp_path: Path) -> None:
+async def test_a_single_instance_service_stops_on_swarm_first(tmp_path: Path) -> None:
     """All that bears it is there by then."""
     world = World()
     assert await moved(tmp_path, world, "db") is None
@@ -184,7 +184,7 @@ async def test_what_must_not_run_twice_ends_first(tmp_path: Path) -> None:
     ],
     ids=["beside", "paused"],
 )
-async def test_what_does_not_run_goes_back(
+async def test_a_service_that_fails_on_dray_rolls_back_to_swarm(
     tmp_path: Path, ill: str, paused: tuple[str, ...], log: list[str]
 ) -> None:
     """The Swarm only goes on when dray has ended what must not run twice."""
@@ -193,7 +193,7 @@ async def test_what_does_not_run_goes_back(
     assert world.log == log
 
 
-async def test_a_stack_without_room_is_left_alone(tmp_path: Path) -> None:
+async def test_a_stack_that_does_not_fit_is_not_migrated(tmp_path: Path) -> None:
     """Nothing has happened by then."""
     world = World(has_room=False)
     error = await moved(tmp_path, world, "db")
@@ -203,7 +203,7 @@ async def test_a_stack_without_room_is_left_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [asyncio.CancelledError(), OSError(5, "terminal is gone")])
-async def test_whatever_breaks_it_off_the_swarm_goes_on(
+async def test_an_interrupted_migration_resumes_the_swarm_services(
     tmp_path: Path, error: BaseException
 ) -> None:
     """A database does not stay stopped on both sides."""
@@ -216,7 +216,7 @@ async def test_whatever_breaks_it_off_the_swarm_goes_on(
 @pytest.mark.parametrize(
     ("old", "new"), [("db: {", "database: {"), ("name: shop", "name: store")], ids=["db", "shop"]
 )
-async def test_a_file_that_names_things_anew_does_not_move(
+async def test_a_stack_whose_file_renames_things_is_not_migrated(
     tmp_path: Path, old: str, new: str
 ) -> None:
     """Nobody would know that both sides have the same data."""

@@ -73,7 +73,7 @@ NFS: Json = {"VolumeOptions": {"DriverConfig": {"Name": "nas"}}}
     ],
     ids=["alone", "shared", "one of two alone", "read", "NAS", "on NAS", "bind", "proc", "none"],
 )
-def test_two_never_write_where_one_did(
+def test_a_single_writer_never_runs_on_both_sides(
     mount: Json, nodes: tuple[str, ...], move: MigrationStrategy
 ) -> None:
     """Replicas that share data already bear one more."""
@@ -81,14 +81,14 @@ def test_two_never_write_where_one_did(
 
 
 @pytest.mark.parametrize("mode", ["ingress", "host"])
-def test_ports_are_taken_over(mode: str) -> None:
+def test_published_ports_are_taken_over_without_a_pause(mode: str) -> None:
     """So nothing pauses for them."""
     port = {"Protocol": "tcp", "TargetPort": 80, "PublishedPort": 8080, "PublishMode": mode}
     found, _ = moved(*on("n1"), endpoint={"Ports": [port]})
     assert (found.strategy, found.ports) == (MigrationStrategy.BESIDE, ("8080/tcp",))
 
 
-def test_the_network_of_a_machine_pauses() -> None:
+def test_a_host_network_service_pauses_during_migration() -> None:
     """Both containers would listen on the same ports."""
     found, _ = moved(*on("n1"), template={"Networks": [{"Target": "host"}]})
     assert found.strategy is MigrationStrategy.PAUSED
@@ -108,7 +108,7 @@ JOB = {"ReplicatedJob": {"TotalCompletions": 1}}
     ],
     ids=["job", "running job", "once", "still running", "always"],
 )
-def test_what_has_done_its_work_is_not_run_again(
+def test_a_completed_job_is_not_run_again(
     mode: Json | None, condition: str, state: str, move: MigrationStrategy, is_in_the_way: bool
 ) -> None:
     """And a job that is at work is not broken off."""
@@ -144,7 +144,7 @@ def test_a_service_scaled_to_0_does_not_lose_its_data(
     assert bool(plan.stacks[0].problems) == is_in_the_way
 
 
-def test_a_lost_machine_is_told_before_anything_pauses() -> None:
+def test_a_lost_node_is_reported_before_any_service_pauses() -> None:
     """The Swarm would wait a day for the end of its tasks."""
     lost = a_swarm_node("n2") | {"Status": {"State": "down"}}
     tasks = (*on("n1"), *on("n2", wanted="shutdown"))
@@ -154,7 +154,7 @@ def test_a_lost_machine_is_told_before_anything_pauses() -> None:
     assert not moved(*tasks)[1]
 
 
-def test_who_shares_a_network_moves_together() -> None:
+def test_stacks_that_share_a_network_migrate_together() -> None:
     """Also through others; services of no stack come last."""
 
     def attached(name: str, *networks: str) -> Json:
@@ -176,7 +176,7 @@ def test_who_shares_a_network_moves_together() -> None:
     assert steps == [["alone"], ["blog", "shop", "zoo"], ["no-stack"]]
 
 
-def test_stacks_get_names_that_projects_can_have() -> None:
+def test_stacks_get_valid_distinct_project_names() -> None:
     """No two of them the same one."""
     found = group_into_stacks(
         [a_listed_service(f"{name}_web", name) for name in ("Shop", "shop", "no-stack")]
@@ -218,7 +218,7 @@ def test_nodes_in_use_are_not_drained(state: str, tasks: int, is_taken_over: boo
     assert found.availability is (Availability.DRAIN if is_taken_over else None)
 
 
-def test_a_plan_in_words(check_text: Any) -> None:
+def test_the_printed_plan_lists_each_service_and_why_it_pauses(check_text: Any) -> None:
     """Each service with its place, and why it pauses."""
     services = (
         a_listed_service("shop_db", "shop", container=mounting(a_mount("shop_data"))),

@@ -1,4 +1,4 @@
-"""A service that is stopped to move can be started again as it was."""
+"""A Swarm service that is suspended for migration can be restored."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.cli.swarm.builders import a_listed_service
     [({"Replicated": {"Replicas": 3}}, 0, None), ({"Global": {}}, None, ["node.id == none"])],
     ids=["replicated", "global"],
 )
-def test_a_stopped_service_comes_back(
+def test_a_suspended_service_is_restored_to_its_original_spec(
     mode: Json, replicas: int | None, constraints: list[str] | None
 ) -> None:
     """Nothing of it is lost, whoever reads it next."""
@@ -33,7 +33,7 @@ def test_a_stopped_service_comes_back(
 
 
 @pytest.mark.parametrize("mode", [{"Replicated": {"Replicas": 1}}, {"Global": {}}])
-def test_it_comes_back_where_its_data_is(mode: Json) -> None:
+def test_a_restored_service_is_constrained_to_its_data_nodes(mode: Json) -> None:
     """The Swarm knows no task of it by then; what was asked for stays, and is not said twice."""
     placed = {"Placement": {"Constraints": ["node.role == worker"]}}
     service = a_listed_service("shop_db", "shop", template=placed, Mode=mode)

@@ -1,4 +1,4 @@
-"""The screen in Textual: keys reach the cluster, and its answers the screen."""
+"""The Textual app sends key presses to the cluster and shows the responses."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def shown(kind: PageKind = PageKind.PROJECTS) -> AsyncIterator[Shown]:
         await asyncio.wait([news])
 
 
-async def test_from_a_project_to_an_older_revision() -> None:
+async def test_keys_navigate_from_a_project_to_a_revert() -> None:
     """The way through services, their history and its differences to the revert."""
     async with shown() as screen:
         await screen.press("down enter down down down", "1 unhealthy; revision 3")
@@ -95,7 +95,7 @@ async def test_logs_are_read_filtered_and_saved(tmp_path) -> None:
         assert saved.count("GET /basket") == 24
 
 
-async def test_a_role_that_may_not_change_is_told_so_instead_of_asked() -> None:
+async def test_a_read_only_role_gets_a_refusal_instead_of_a_prompt() -> None:
     """The cluster refuses already to say what the change would do."""
     async with shown(PageKind.NODES) as screen:
         await screen.press("D", "Drain n1", "moves from n1 to n2")
@@ -105,7 +105,7 @@ async def test_a_role_that_may_not_change_is_told_so_instead_of_asked() -> None:
         assert not screen.client.calls
 
 
-async def test_the_mouse_and_a_restart() -> None:
+async def test_a_service_selected_by_mouse_can_be_restarted() -> None:
     """A click opens a page, a second one what is listed there."""
     async with shown() as screen:
         await screen.pilot.click("Canvas", offset=(14, 0))
@@ -117,7 +117,7 @@ async def test_the_mouse_and_a_restart() -> None:
         assert screen.client.calls == [("restart", "shop", ["db"])]
 
 
-async def test_what_nodes_and_projects_store() -> None:
+async def test_pages_list_images_volumes_secrets_configs_and_routes() -> None:
     """Images and volumes of all nodes, secrets and configs by name, and routes."""
     async with shown(PageKind.IMAGES) as screen:
         await screen.press("", "3 images", "shop/web", "registry.example/web:0.9")
@@ -133,7 +133,7 @@ async def test_what_nodes_and_projects_store() -> None:
         await screen.press(": c m enter", "shop/password", "secret", "db", "shop/site")
 
 
-async def test_graphs_of_the_last_hour() -> None:
+async def test_hourly_graphs_name_nodes_without_history() -> None:
     """A node that does not know it is named, and the others are shown."""
     async with shown(PageKind.SERVICES) as screen:
         screen.client.older = frozenset({"n3"})
@@ -141,7 +141,7 @@ async def test_graphs_of_the_last_hour() -> None:
         await screen.press("", "incomplete: n3 runs an older version", "60 min ago")
 
 
-async def test_jobs_events_and_explanations() -> None:
+async def test_pages_show_job_results_events_and_explanations() -> None:
     """Jobs say how they went; events come newest first; what is wrong stands beside a service."""
     async with shown(PageKind.JOBS) as screen:
         await screen.press("", "shop/backup", "0 3 * * *", "in 23 h", "run 7 ended")
@@ -152,7 +152,7 @@ async def test_jobs_events_and_explanations() -> None:
         await screen.press("e", "web.3: the check failed 3 times")
 
 
-async def test_from_a_problem_to_the_previous_logs() -> None:
+async def test_a_problem_opens_its_previous_logs() -> None:
     """Every page counts the problems; `p` switches between previous and current logs."""
     async with shown() as screen:
         await screen.press("", "1 problem")

@@ -1,4 +1,4 @@
-"""Each page says what it should in 24 lines of 80 columns, and fits every other terminal."""
+"""Each TUI page matches its snapshot at 80 by 24, and fits every other terminal."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def picture(session: Session, width: int = 80, height: int = 24) -> list[str]:
     ["", "down enter", "down enter down down down enter down down", "4", "7", "?"],
     ids=["projects", "services", "tasks", "nodes", "use", "help"],
 )
-def test_pages(keys: str, check_text) -> None:
+def test_each_page_matches_its_snapshot(keys: str, check_text) -> None:
     """From the projects arrow keys lead to the unhealthy task; digits lead to the other pages."""
     session = a_session()
     for key in keys.split():
@@ -48,7 +48,7 @@ def test_every_page_fits_every_terminal(kind: PageKind) -> None:
             assert width < 50 or all(display_width(line.text) <= width for line in lines)
 
 
-def test_texts_of_users_do_not_reach_the_terminal() -> None:
+def test_control_characters_in_user_text_are_stripped() -> None:
     """A reason may have any characters; what a terminal would obey is left out."""
     session = a_session(PageKind.TASKS)
     key, task = next(iter(session.cluster.displayed.tasks.items()))
@@ -66,7 +66,7 @@ def test_no_line_of_a_frame_has_control_characters() -> None:
     assert "".join(picture(session, 200)).isprintable()
 
 
-def test_a_lost_connection_is_a_note_at_the_foot() -> None:
+def test_a_lost_connection_is_shown_in_the_footer() -> None:
     """What was known stays on the screen."""
     session = a_session()
     session.cluster.mark_disconnected("the leader is gone", NOW_S)

@@ -1,4 +1,4 @@
-"""Keys lead through the pages, choose what commands are about, and ask before anything changes."""
+"""TUI keys navigate pages and select objects, and changes need confirmation."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_no_key_has_two_meanings_on_a_page() -> None:
         (": n o d enter", PageLocation(PageKind.NODES)),
     ],
 )
-def test_where_keys_lead(keys: str, place: PageLocation) -> None:
+def test_keys_navigate_to_the_expected_page(keys: str, place: PageLocation) -> None:
     """The arrow keys alone lead from a project to the logs of its tasks, and back."""
     session = a_session()
     press(session, keys)
@@ -99,12 +99,12 @@ def test_sorting_keeps_what_is_selected() -> None:
     assert page.selected == selected
 
 
-def test_the_unwell_are_first_where_use_is_shown() -> None:
+def test_the_usage_page_lists_unhealthy_tasks_first() -> None:
     """Then the busiest."""
     assert names(a_session(PageKind.USE))[:3] == ["shop/web.3", "shop/web.1", "shop/web.2"]
 
 
-def test_what_is_asked_of_the_cluster() -> None:
+def test_actions_request_a_preview_for_marked_or_selected_rows() -> None:
     """Changes concern all that is marked, or what is selected; first it is asked what they do."""
     session = a_session(PageKind.SERVICES, "shop")
     assert press(session, "S 1 5 backspace enter") == PreviewChange(
@@ -119,7 +119,7 @@ def test_what_is_asked_of_the_cluster() -> None:
     assert press(session, "q") == Quit()
 
 
-def test_a_change_is_asked_about_once() -> None:
+def test_a_change_is_applied_only_after_confirmation() -> None:
     """Only a yes carries it out; other keys do nothing meanwhile."""
     session = a_session()
     question = scale_confirmation(
@@ -133,7 +133,7 @@ def test_a_change_is_asked_about_once() -> None:
     assert press(session, "y") == ApplyChange(question)
 
 
-def test_a_question_that_comes_late_is_not_answered_by_chance() -> None:
+def test_a_late_prompt_is_not_confirmed_by_unrelated_typing() -> None:
     """Whoever types something else meanwhile may type a "y"."""
     session = a_session()
     question = scale_confirmation(ScaleServices("shop", ("web",), 3), (), {})
@@ -146,7 +146,7 @@ def test_a_question_that_comes_late_is_not_answered_by_chance() -> None:
     assert session.confirmation is question
 
 
-def test_commands_say_when_they_cannot() -> None:
+def test_invalid_commands_show_an_error() -> None:
     """A name that is none, a page that has it not, a number that is none."""
     session = a_session(PageKind.NODES)
     for line, said in (("grow", "no command"), ("scale 3", "not available on this page")):
@@ -169,7 +169,7 @@ def test_values_can_be_copied() -> None:
     assert press(session, "enter") == CopyToClipboard("192.0.2.1", "address")
 
 
-def test_the_mouse() -> None:
+def test_clicks_select_open_and_sort() -> None:
     """A click selects a row, opens a tab or sorts; a second click opens the row."""
     session = a_session()
     lines = render_frame(session, 80, 24, NOW_S)

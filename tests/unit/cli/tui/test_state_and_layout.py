@@ -1,4 +1,4 @@
-"""The parts of the screen: the fold of the news, texts that are laid out, graphs."""
+"""The TUI's cluster state, text layout and graphs."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def told(*changes: ObjectChange, **about: Any) -> WatchResponse:
     return WatchResponse(**given)
 
 
-def test_what_is_known_stays_until_a_new_leader_has_told_all() -> None:
+def test_known_state_stays_until_a_new_leader_has_sent_everything() -> None:
     """Neither a reset nor states that nobody can tell empty the screen."""
     cluster = ClusterState()
     task = a_screen_task(1, "web", 1)
@@ -54,7 +54,7 @@ def test_what_is_known_stays_until_a_new_leader_has_told_all() -> None:
     assert not cluster.staleness_warning(NOW_S + 3)
 
 
-def test_states_that_nobody_can_tell_are_unknown_in_the_end() -> None:
+def test_unreported_states_become_unknown_after_a_minute() -> None:
     """A minute later they are shown as such."""
     cluster = ClusterState()
     task = a_screen_task(1, "web", 1)
@@ -78,7 +78,7 @@ def test_an_update_replaces_a_task_by_another_of_its_slot() -> None:
     assert list(cluster.displayed.tasks.values()) == [new]
 
 
-def test_texts_fit() -> None:
+def test_text_is_padded_and_truncated_by_display_width() -> None:
     """Wide characters count as two columns; escapes and control characters as none."""
     assert pad_or_truncate("web", 5) == "web  "
     assert pad_or_truncate("web", 5, is_right=True) == "  web"
@@ -97,7 +97,7 @@ def test_a_line_is_printed_in_the_colours_of_the_terminal() -> None:
     assert to_ansi(line, is_color=False) == "\x1b[1;7mweb\x1b[m 1"
 
 
-def test_long_lines_are_folded_or_cut() -> None:
+def test_long_lines_are_wrapped_or_truncated() -> None:
     """A filter leaves whole lines; the search goes round."""
     page = TextPage(PageLocation(PageKind.LOGS, "shop"))
     page.height = 3
@@ -137,7 +137,7 @@ def test_long_lines_are_forgotten_sooner() -> None:
     assert [each.body for each in page.lines] == ["new"]
 
 
-def test_what_was_used_is_kept_for_a_while() -> None:
+def test_usage_history_drops_old_samples_and_removed_tasks() -> None:
     """The oldest samples go first, and with its end what a task used."""
     history = UsageSamples()
     for number in range(SAMPLES_MAX + 5):

@@ -1,4 +1,4 @@
-"""Who may do what is shown to people in words, and to programs by names that stay."""
+"""Tokens, users, CAs and keys are shown as tables and with stable JSON keys."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def _plain(view: Any) -> list[dict[str, object]]:
     return found
 
 
-def test_tokens() -> None:
+def test_the_token_list_shows_remaining_uses_but_no_secrets() -> None:
     """Their secrets are nowhere; what is left of them is."""
     worker = JoinToken("a1", TokenKind.WORKER, "", NOW_S, NOW_S + 3_600.0, None, "root")
     person = JoinToken("b2", TokenKind.USER, "eve", NOW_S, NOW_S + 120.0, 1, "root")
@@ -51,7 +51,7 @@ def test_tokens() -> None:
     }
 
 
-def test_users_and_oneself() -> None:
+def test_user_views_show_role_projects_and_quota() -> None:
     """A role is explained; the names of the plain form are what scripts rely on."""
     quota = Quota(7_500, 16 * GIB)
     dan = User("dan", Role.DEPLOYER, ("shop*", "bank"), NOW_S - 60.0, quota=quota)
@@ -99,7 +99,7 @@ def test_every_role_is_explained(role: Role) -> None:
     }
 
 
-def test_authorities() -> None:
+def test_the_ca_list_shows_the_signer_and_users_of_older_cas() -> None:
     """Which one signs, and whoever would be cut off without the older ones."""
     newest = ClusterAuthority("c3", NOW_S - 5.0)
     signing = ClusterAuthority("b2", NOW_S - 120.0, is_signing=True)
@@ -134,7 +134,7 @@ def test_authorities() -> None:
     }
 
 
-def test_keys_of_the_secrets() -> None:
+def test_the_key_list_shows_the_encrypting_key_and_rotation_state() -> None:
     """Which one seals, and what a replacement still waits for."""
     keys = (SecretsKey(0xAB, NOW_S - 60.0), SecretsKey(0xCDEF0123, is_sealing=True))
     reply = GetSecretsKeysResponse(keys=keys, left=3, schedulers=("10.0.0.1:7400",))

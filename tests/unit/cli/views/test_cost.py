@@ -42,7 +42,7 @@ def test_a_project_pays_for_its_share_of_each_machine() -> None:
     assert view.to_json()["saves"] == 0.2  # type: ignore[index]
 
 
-def test_what_is_given_out_twice_is_paid_once() -> None:
+def test_an_overcommitted_node_costs_no_more_than_its_price() -> None:
     """An overcommitted machine costs no more than its price; a manager cannot go."""
     full = {a_key(): ResourceReservations(cpu_millis=4_000)}
     full[a_key(project="blog")] = full[a_key()]

@@ -1,4 +1,4 @@
-"""What people read about jobs and their runs."""
+"""The views of jobs and their runs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ BUSY = Job(
 NEVER = Job("shop", "restore", "never")
 
 
-def test_one_row_says_when_a_job_runs_next_and_how_it_went() -> None:
+def test_a_job_row_shows_the_next_run_and_the_last_result() -> None:
     """A named job has a row for each run that is kept."""
     assert JobsView((BACKUP, BUSY, NEVER), NOW_S).table().rows == (
         ("shop/backup", "0 3 * * * Europe/Berlin", "in 2 h", "17", "17 min ago", "1 min", "0", ""),
@@ -29,7 +29,7 @@ def test_one_row_says_when_a_job_runs_next_and_how_it_went() -> None:
     assert rows[1] == ("", "", "", "16", "3 h ago", "1 s", "3", "exit code 3: disk full")
 
 
-def test_an_explanation_tells_the_last_runs() -> None:
+def test_a_job_explanation_lists_recent_and_skipped_runs() -> None:
     """And why the job did not run when it was time."""
     assert job_lines(BACKUP) == [
         "runs 0 3 * * * Europe/Berlin, next at 1970-01-12T15:46:40.000Z",

@@ -47,7 +47,7 @@ def _named(tree: ast.Module) -> Iterator[tuple[str, set[str]]]:
             yield getattr(node, "name", ""), names
 
 
-def test_names_stay() -> None:
+def test_json_keys_match_the_recorded_set() -> None:
     """None is gone, and new ones are noted, so that they stay as well."""
     lines = (line.partition(": ") for line in KEPT.read_text("utf-8").splitlines())
     kept = {where: set(names.split()) for where, _, names in lines}

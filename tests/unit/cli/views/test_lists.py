@@ -1,4 +1,4 @@
-"""Lists show people what matters, and programs the names that scripts rely on."""
+"""List views have readable tables and stable JSON keys."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def _plain(view: Any) -> list[dict[str, Any]]:
     return found
 
 
-def test_tasks_have_the_names_that_scripts_rely_on() -> None:
+def test_task_json_has_stable_keys() -> None:
     """`ps --format json` has these names in this order, and times in UTC."""
     from dray.views import Task
 
@@ -83,7 +83,7 @@ def test_tasks_have_the_names_that_scripts_rely_on() -> None:
     assert (pending["state"], pending["reason"]) == ("pending", "no node has 2 GiB")
 
 
-def test_tasks_say_their_health_to_people() -> None:
+def test_task_rows_show_health_unless_healthy() -> None:
     """A check that has not succeeded yet is beside the state; one that has says nothing."""
     view = TasksView([a_task_view(), a_task_view(2, state=SlotState.UNHEALTHY)], NOW_S)
     rows = view.table().rows
@@ -91,7 +91,7 @@ def test_tasks_say_their_health_to_people() -> None:
     assert [row[4] for row in rows] == ["1 min", "1 min"]
 
 
-def test_published_ports_are_those_of_docker() -> None:
+def test_published_ports_are_formatted_as_in_docker() -> None:
     """Neighbours are one range; programs get each port."""
     ports = (
         PublishedPort(80, 8080),
@@ -126,7 +126,7 @@ def test_the_history_says_what_runs_and_what_failed() -> None:
     assert found == [(0, True), (2, False), (0, False)]
 
 
-def test_nodes_have_the_names_that_scripts_rely_on() -> None:
+def test_node_json_has_stable_keys() -> None:
     """`node ls --format json` has these names in this order."""
     view = NodesView([a_node_view(), a_node_view(2, condition=NodeCondition.DOWN, is_full=True)])
     first, second = _plain(view)
@@ -153,7 +153,7 @@ def test_nodes_have_the_names_that_scripts_rely_on() -> None:
     assert view.table().rows[0][6:8] == ("1.5 of 4", "1.0 GiB of 8.0 GiB")
 
 
-def test_projects_events_history_and_members() -> None:
+def test_each_list_has_one_row_and_one_json_object_per_item() -> None:
     """Each list has a row and an object an item."""
     project = Project("shop", 7, NOW_S - 90, NOW_S - 90, 2, (SlotStateCount(SlotState.RUNNING, 3),))
     event = Event(1, NOW_S - 5, EventKind.NODE, EventLevel.WARNING, "node n1", "is down", "silent")
@@ -171,14 +171,14 @@ def test_projects_events_history_and_members() -> None:
 
 
 @pytest.mark.parametrize(("count", "shown"), [(50, "1-50->1-50/tcp"), (51, "1-50->1-50/tcp, …")])
-def test_a_project_of_many_ports(count: int, shown: str) -> None:
+def test_a_truncated_port_list_is_marked_as_partial(count: int, shown: str) -> None:
     """A part of them is not shown as if it were all."""
     ports = tuple(a_port(number, number) for number in range(1, count + 1))
     (row,) = ProjectsView([Project("shop", ports=ports)], NOW_S).table().rows
     assert row[-1] == shown
 
 
-def test_revisions_and_events_say_by_whom() -> None:
+def test_revisions_and_events_show_their_user() -> None:
     """People see the user, and programs find them under `by`."""
     event = Event(1, NOW_S, EventKind.NODE, EventLevel.INFO, "node n1", "was paused", by="eve")
     history = HistoryView([replace(a_record(), by="eve")], NOW_S)

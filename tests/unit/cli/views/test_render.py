@@ -1,4 +1,4 @@
-"""A view is the same thing to people and to programs, whatever the width."""
+"""A view renders as a table of any width, as JSON and as YAML."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def test_a_narrow_terminal_has_notes_below_their_rows() -> None:
 
 
 @pytest.mark.parametrize("width", [10, 20, 33, 47])
-def test_a_narrow_terminal_folds_and_loses_nothing(width: int) -> None:
+def test_a_narrow_terminal_wraps_text_without_truncating_it(width: int) -> None:
     """What does not fit is folded into further lines: no line is too long, no text is cut."""
     table = Table(("NAME", "WHY"), (("shop_web.1", "no node has 512MiB free"),))
     lines = _shown(table, width)
@@ -120,14 +120,16 @@ def test_a_terminal_gets_bold_headings_in_its_width() -> None:
 @pytest.mark.parametrize(
     ("stream", "is_color"), [(_Terminal(), False), (io.StringIO(), True)], ids=["off", "a pipe"]
 )
-def test_colours_go_only_where_they_may(stream: io.StringIO, is_color: bool) -> None:
+def test_pipes_and_no_color_terminals_get_no_escape_codes(
+    stream: io.StringIO, is_color: bool
+) -> None:
     """A terminal with colours off gets no escape codes, and a pipe never does."""
     write_view(_VIEW, OutputFormat.TABLE, stream, is_color=is_color)
     assert "client" in stream.getvalue()
     assert "\x1b[" not in stream.getvalue()
 
 
-def test_programs_get_the_same_facts_in_both_formats() -> None:
+def test_json_and_yaml_contain_the_same_data() -> None:
     """JSON and YAML say the same, in the same order, beyond ASCII too."""
     view = VersionsView((ComponentVersion("schlüssel: 店", "0.1.0", "3.11", "linux"),))
     as_json, as_yaml = io.StringIO(), io.StringIO()

@@ -1,4 +1,4 @@
-"""Making room removes what nothing needs, and names of volumes mean what people expect."""
+"""Pruning selects only unused images and volumes, and volume names resolve."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def test_names_of_images_are_compared_in_full(short: str, full: str) -> None:
     assert full_name(short) == full
 
 
-def test_only_images_without_a_name_go_by_themselves() -> None:
+def test_only_untagged_unused_images_are_pruned_by_default() -> None:
     """A tag means that somebody may want it; what a container has stays in any case."""
     nodes = {"n1": StorageAnswer(IMAGES, build_cache_bytes=5 * MB), "n2": StorageAnswer((USED,))}
     (prune,) = plan_prune(nodes, (), is_all=False)
@@ -39,7 +39,7 @@ def test_only_images_without_a_name_go_by_themselves() -> None:
     assert prune.freed_bytes_min == (30 + 1 + 5) * MB
 
 
-def test_what_services_need_stays() -> None:
+def test_images_of_current_and_rollback_revisions_are_not_pruned() -> None:
     """Also the images of revisions that they can go back to, by tag or digest."""
     nodes = {"n1": StorageAnswer(IMAGES)}
     (prune,) = plan_prune(nodes, ("docker.io/library/web:1",), is_all=True)
@@ -48,7 +48,7 @@ def test_what_services_need_stays() -> None:
     assert prune.images == (OLD, BARE)
 
 
-def test_a_volume_has_two_names() -> None:
+def test_a_volume_is_found_by_its_compose_or_docker_name() -> None:
     """That of its file and Docker's; volumes of others have only the latter."""
     ours, theirs = StoredVolume("shop_data", project="shop", key="data"), StoredVolume("data")
     nodes = {"n1": StorageAnswer(volumes=(ours, theirs)), "n2": StorageAnswer(volumes=(ours,))}

@@ -69,7 +69,7 @@ async def connect(query="project=shop&service=web&slot=2&size=100x30"):
         yield shell
 
 
-async def test_keys_sizes_output_and_the_exit_code_pass():
+async def test_the_shell_relays_input_size_output_and_exit_code():
     """The shell starts in the chosen replica, with the terminal's size."""
     async with connect() as shell:
         shell.type(bytes=b"ls\r")
@@ -102,7 +102,7 @@ async def test_output_waits_for_the_browser_and_leaving_hangs_up():
     assert shell.outputs.empty()
 
 
-async def test_a_refusal_is_shown_as_one():
+async def test_a_cluster_refusal_is_shown_in_the_shell():
     """It comes from the cluster."""
     async with connect() as shell:
         shell.outputs.put_nowait(PermissionDenied("eve is a viewer"))

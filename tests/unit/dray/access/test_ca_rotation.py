@@ -1,4 +1,4 @@
-"""Whoever trusts an older authority accepts what the newest one has signed."""
+"""A peer that trusts an older CA accepts certificates signed by the newest one."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def shakes_hands(server: bytes, trusted: bytes, folder: Path) -> bool:
     return True
 
 
-def test_an_older_authority_vouches_for_the_newest(tmp_path: Path) -> None:
+def test_an_older_ca_cross_signs_the_newest(tmp_path: Path) -> None:
     """Also over one that was replaced in between; without that nobody would know the newest."""
     lineage = CaBundle.from_authorities((NEWEST, NEW, OLD), NOW_S)
     for trusted in (OLD, NEW, NEWEST):
@@ -59,7 +59,7 @@ def test_an_older_authority_vouches_for_the_newest(tmp_path: Path) -> None:
     )
 
 
-def test_a_lineage_comes_back_from_its_file() -> None:
+def test_a_ca_chain_round_trips_through_its_file() -> None:
     """Releases that know one authority only read the first certificate: the one that signs."""
     lineage = CaBundle.from_authorities((NEWEST, NEW, OLD), NOW_S)
     assert CaBundle.from_pem(lineage.pem, private_key_to_pem(NEWEST.key)).pem == lineage.pem
@@ -73,7 +73,7 @@ def test_a_lineage_comes_back_from_its_file() -> None:
         CaBundle.from_pem(lineage.pem, private_key_to_pem(OLD.key))
 
 
-def test_what_etcd_was_started_with(tmp_path: Path) -> None:
+def test_a_missing_or_damaged_etcd_start_record_counts_as_none(tmp_path: Path) -> None:
     """An older release has noted nothing; a damaged note counts as none."""
     file = tmp_path / "store-ca.pem"
     file.write_bytes(CaBundle.from_authorities((NEW, OLD), NOW_S).pem)

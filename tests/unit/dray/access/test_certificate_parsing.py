@@ -1,4 +1,4 @@
-"""Certificates are read as the library reads them that makes them."""
+"""The certificate parser agrees with the library that creates certificates."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def made(
     return signed.public_bytes(serialization.Encoding.PEM), signed
 
 
-def test_a_certificate_of_the_cluster_says_when_it_was_made_and_by_whom() -> None:
+def test_a_cluster_certificate_gives_its_issue_time_and_issuer() -> None:
     """It begins a day earlier, for clocks that are behind."""
     identity = Identity(IdentityKind.USER, "ann")
     pem = CLUSTER.issue_certificate(
@@ -58,7 +58,7 @@ def test_a_certificate_of_the_cluster_says_when_it_was_made_and_by_whom() -> Non
         (datetime.datetime(2026, 2, 28, 12), datetime.datetime(2150, 1, 1, 0, 0, 1)),
     ],
 )
-def test_any_authority_is_read_as_the_library_reads_it(
+def test_any_ca_certificate_parses_as_in_the_crypto_library(
     begins: datetime.datetime, ends: datetime.datetime
 ) -> None:
     """Names come in several encodings and orders, and dates with two or four digits of the year."""
@@ -78,7 +78,7 @@ def test_any_authority_is_read_as_the_library_reads_it(
     assert read_issuer_id(pem) == "Z" * 64
 
 
-def test_damaged_certificates_are_refused_or_read() -> None:
+def test_damaged_certificates_never_crash_the_parser() -> None:
     """A file that a full disk has cut off, or anything else, is no bug."""
     rng = random.Random(1)
     der = CLUSTER.certificate.public_bytes(serialization.Encoding.DER)

@@ -64,7 +64,9 @@ def test_every_truncation_is_detected(tmp_path: Path) -> None:
     ],
     ids=["order", "directory", "missing", "changed", "twice", "outside", "link", "header"],
 )
-def test_other_members_are_refused(tmp_path: Path, members: list, problem: str) -> None:
+def test_archive_members_outside_the_manifest_are_refused(
+    tmp_path: Path, members: list, problem: str
+) -> None:
     """Nothing is written outside the destination, which gets no manifest."""
     with pytest.raises(InvalidRequest, match=problem):
         unpack_bundle(write_archive(tmp_path / "archive", members), tmp_path / "out")
@@ -73,7 +75,7 @@ def test_other_members_are_refused(tmp_path: Path, members: list, problem: str) 
 
 
 @pytest.mark.parametrize("path", ["../x", "/x", "a/../../x", "a//b", ".", "a\0", "bundle.json"])
-def test_paths_stay_inside(path: str) -> None:
+def test_manifest_paths_outside_the_bundle_are_refused(path: str) -> None:
     """The manifest is not trusted either."""
     with pytest.raises(InvalidRequest, match="not a path inside"):
         parse_manifest(render_manifest(make_manifest("1.0", {path: b""})), "file")
@@ -84,7 +86,7 @@ def test_paths_stay_inside(path: str) -> None:
     [{"version": "../1"}, {"version": "current"}, {"files": []}, {"glibc": 2}, {"format": 2}],
     ids=str,
 )
-def test_invalid_manifests(changes: dict[str, object]) -> None:
+def test_an_invalid_manifest_is_refused_with_a_hint(changes: dict[str, object]) -> None:
     """Each is an error with a next step."""
     with pytest.raises(InvalidRequest) as raised:
         parse_manifest(json.dumps(json.loads(MANIFEST[1]) | changes).encode(), "file")
@@ -100,7 +102,7 @@ def test_invalid_manifests(changes: dict[str, object]) -> None:
         ("x86_64", "", "musl"),
     ],
 )
-def test_unsuitable_hosts(machine: str, glibc: str, problem: str) -> None:
+def test_an_incompatible_host_is_refused(machine: str, glibc: str, problem: str) -> None:
     """Versions of glibc are compared as numbers."""
     manifest = make_manifest("1.0", architecture="amd64")
     check_platform(manifest, "x86_64", "2.28")

@@ -38,7 +38,7 @@ def failure(code: grpc.StatusCode, text: str, detail: bytes | None = None) -> Ai
     ],
     ids=lambda value: getattr(value, "name", None),
 )
-def test_what_grpc_itself_says_names_the_scheduler(
+def test_a_plain_grpc_failure_names_the_scheduler(
     code: grpc.StatusCode, kind: type[DrayError], retryable: bool
 ) -> None:
     """Failures without a detail are of the right kind; those of one scheduler name it."""
@@ -49,7 +49,7 @@ def test_what_grpc_itself_says_names_the_scheduler(
         assert str(HOST) in error.message
 
 
-def test_what_a_scheduler_says_is_told_as_it_is() -> None:
+def test_a_scheduler_error_is_raised_unchanged() -> None:
     """A refusal with a detail is the error that the scheduler raised, with all it knows."""
     meant = RevisionConflict("it has changed", hint="read it again", context={"revision": "7"})
     detail = error_to_proto(meant).SerializeToString()
@@ -62,7 +62,7 @@ def test_what_a_scheduler_says_is_told_as_it_is() -> None:
     )
 
 
-def test_limits_fit_into_one_another() -> None:
+def test_an_attempt_timeout_may_not_exceed_the_call_timeout() -> None:
     """An attempt that may take longer than its call is a bug of whoever wrote it down."""
     with pytest.raises(AssertionError):
         ClientLimits(call_s=1.0, attempt_s=2.0)

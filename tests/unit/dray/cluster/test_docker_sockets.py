@@ -45,7 +45,9 @@ FOLDER = bind("/var/run/", "/host/run", ro=True)
     ],
     ids=["all", "questions", "folder", "two-slashes", "folder-and-socket"],
 )
-def test_the_clusters_socket_is_in_its_place(mounts: tuple[Mount, ...], found: list[Mount]) -> None:
+def test_a_docker_socket_mount_is_replaced_by_the_cluster_socket(
+    mounts: tuple[Mount, ...], found: list[Mount]
+) -> None:
     """In a folder it lies over the engine's; `:ro` gets the one that only answers questions."""
     assert list(with_cluster(mounts, SOCKETS, in_folders=True)) == found
     is_read_only = all(each.read_only for each in mounts)
@@ -62,17 +64,17 @@ def test_the_clusters_socket_is_in_its_place(mounts: tuple[Mount, ...], found: l
     ],
     ids=["whole-disk", "shared", "volume", "another"],
 )
-def test_other_mounts_stay(mount: Mount) -> None:
+def test_unrelated_mounts_are_unchanged(mount: Mount) -> None:
     """What is mounted below a shared folder would be in the node's own."""
     assert with_cluster((mount,), SOCKETS, in_folders=True) == (mount,)
     assert access_of(replace(a_container(), mounts=(mount,))) is None
 
 
-def test_a_node_gets_no_new_files() -> None:
+def test_a_socket_mount_creates_no_file_on_the_node() -> None:
     """A mount in a folder without the socket would make one there."""
     assert with_cluster((FOLDER,), SOCKETS, in_folders=False) == (FOLDER,)
 
 
-def test_who_wants_the_engine_has_no_access_to_the_cluster() -> None:
+def test_choosing_the_engine_socket_gives_no_cluster_access() -> None:
     """`x-dray: {docker_socket: engine}`."""
     assert access_of(replace(a_container(), mounts=(SOCKET,), engine_socket=True)) is None

@@ -130,7 +130,7 @@ DOWNS: dict[str, Down] = {
         (LEADER_TO_NODE_CONVERTER, node_pb2.SessionResponse, DOWNS),
     ],
 )
-def test_every_message_of_the_contract_arrives_as_it_was_sent(
+def test_every_node_message_round_trips(
     oneof: Any, message_type: Any, samples: dict[str, Any]
 ) -> None:
     """In the field of its name, beside the cluster id."""

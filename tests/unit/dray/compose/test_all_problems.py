@@ -1,4 +1,4 @@
-"""Mistakes that different stages of the loader find are told together, and nothing twice."""
+"""Errors from different loader stages are reported together, each once."""
 
 from __future__ import annotations
 
@@ -111,7 +111,7 @@ def _told(text: str) -> list[str]:
     return [str(each).removeprefix(f"{FOLDER}/compose.yaml:") for each in result.problems]
 
 
-def test_mistakes_of_all_stages_are_told_at_once(check_text) -> None:
+def test_errors_of_all_stages_are_reported_at_once(check_text) -> None:
     """Structure, syntaxes, sizes, references and conversion: each mistake once, by place."""
     told = _told(_EVERYTHING)
     assert [each.split(": ")[0] for each in told] == [
@@ -127,14 +127,14 @@ def test_mistakes_of_all_stages_are_told_at_once(check_text) -> None:
 
 
 @pytest.mark.parametrize(("lines", "starts"), _PAIRS.values(), ids=list(_PAIRS))
-def test_mistakes_of_two_stages_are_told(lines: str, starts: list[str]) -> None:
+def test_an_error_in_one_stage_does_not_skip_later_stages(lines: str, starts: list[str]) -> None:
     """A stage that refuses something does not keep a later one from looking at the rest."""
     told = _told(f"services:\n  web:\n    image: nginx\n{lines}")
     assert [": ".join(each.split(": ")[:2]) for each in told] == starts
 
 
 @pytest.mark.parametrize("text", _NO_FOLLOWERS.values(), ids=list(_NO_FOLLOWERS))
-def test_what_follows_from_a_mistake_is_not_told(text: str) -> None:
+def test_follow_up_errors_are_not_reported(text: str) -> None:
     """What was refused is neither missing nor undefined."""
     told = _told(text)
     assert len(told) == 1, "\n".join(told)
@@ -157,7 +157,7 @@ def test_a_later_file_is_checked_as_well() -> None:
     ]
 
 
-def test_an_empty_base_excuses_nothing() -> None:
+def test_an_empty_base_does_not_hide_missing_keys() -> None:
     """What is missing is told when there is no mistake that explains it."""
     files = MemoryFiles(
         {

@@ -69,7 +69,7 @@ def loaded(config: dict[str, Any], **options: Any) -> Loaded:
     return result
 
 
-def test_every_refused_key_is_looked_at() -> None:
+def test_the_test_tables_cover_every_refused_key() -> None:
     """A row that is refused is in one of the tables here, or below one."""
     rows = [*KEY_SUPPORT_TABLE, *(each.support for each in VALUE_SUPPORT_TABLE)]
     refused = {each.path for each in rows if each.status is SupportStatus.UNSUPPORTED}
@@ -106,7 +106,7 @@ def test_what_the_loader_accepts_the_api_accepts() -> None:
     check_project(found.project)
 
 
-def test_what_no_engine_runs_neither_accepts() -> None:
+def test_loader_and_api_refuse_settings_that_no_engine_runs() -> None:
     """Another program that speaks the API is told before anything stops, too."""
     found = loaded(a_file("services.*.hostname", "h" * 65))
     assert [each.path for each in found.refusals] == ["services.web.hostname"]
@@ -115,7 +115,7 @@ def test_what_no_engine_runs_neither_accepts() -> None:
 
 
 @pytest.mark.parametrize("name", ["../containers/x", "a b", "x", "-data"])
-def test_a_volume_has_a_name_that_docker_takes(name: str) -> None:
+def test_a_volume_name_must_be_valid_for_docker(name: str) -> None:
     """Its own driver refuses others when the first container needs the volume; plugins may not."""
     config = a_file()
     config["volumes"] = {"data": {"name": name}}
@@ -129,7 +129,9 @@ def test_a_volume_has_a_name_that_docker_takes(name: str) -> None:
 
 
 @pytest.mark.parametrize(("options", "is_refused"), [({}, True), ({"type": "nfs"}, False)])
-def test_replicas_beside_their_data(options: dict[str, str], *, is_refused: bool) -> None:
+def test_replicas_that_cannot_fit_on_their_volumes_node_are_refused(
+    options: dict[str, str], *, is_refused: bool
+) -> None:
     """A volume on one node, and fewer replicas a node than there are: the rest waits forever."""
     config = a_file("services.*.deploy", {"replicas": 3, "placement": {"max_replicas_per_node": 1}})
     config["services"]["web"]["volumes"] = ["data:/data"]

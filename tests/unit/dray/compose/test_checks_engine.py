@@ -97,7 +97,9 @@ TAKEN: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize(("service", "key"), REFUSED, ids=[str(each[0])[:60] for each in REFUSED])
-def test_what_no_engine_runs_is_refused(service: dict[str, Any], key: str, check_text) -> None:
+def test_settings_that_no_engine_runs_are_refused(
+    service: dict[str, Any], key: str, check_text
+) -> None:
     """One fault, at the key that says it: nothing of the running service is stopped for it."""
     (fault,) = project_of(a_config(service)).deploy_errors
     assert fault.path == f"services.web.{key}"
@@ -105,13 +107,13 @@ def test_what_no_engine_runs_is_refused(service: dict[str, Any], key: str, check
 
 
 @pytest.mark.parametrize("service", TAKEN)
-def test_what_engines_run_is_taken(service: dict[str, Any]) -> None:
+def test_settings_that_engines_run_are_accepted(service: dict[str, Any]) -> None:
     """The rules are not narrower than the engine's."""
     assert project_of(a_config(service)).deploy_errors == ()
 
 
 @pytest.mark.parametrize("key", ["hostname", "dns", "extra_hosts"])
-def test_a_borrowed_network_stack_has_its_own_names(key: str) -> None:
+def test_name_settings_on_a_shared_network_stack_are_refused(key: str) -> None:
     """The engine refuses them for a container on another one's stack."""
     value = {"hostname": "a", "dns": ["192.0.2.1"], "extra_hosts": ["a=192.0.2.1"]}[key]
     config = a_config({key: value, "network_mode": "service:db"})
@@ -120,7 +122,7 @@ def test_a_borrowed_network_stack_has_its_own_names(key: str) -> None:
     assert fault.path == f"services.web.{key}"
 
 
-def test_the_place_in_the_file_is_named() -> None:
+def test_a_refusal_names_its_file_position() -> None:
     """Whoever reads the refusal finds the line."""
     from dray.compose import Loaded, LoadRequest, load
 
@@ -150,7 +152,7 @@ def test_the_place_in_the_file_is_named() -> None:
         ({"image": "redis", "volumes": [{"type": "volume", "target": "/data"}]}, "one database"),
     ],
 )
-def test_what_two_tasks_cannot_have_at_once(service: dict[str, Any], text: str) -> None:
+def test_exclusive_resources_force_stop_first_updates(service: dict[str, Any], text: str) -> None:
     """An update of such a service stops the old task first, and a file that differs is told so."""
     deploy = {"update_config": {"order": "start-first"}, "rollback_config": {"parallelism": 1}}
     found = project_of(a_config({**service, "deploy": deploy}))

@@ -40,7 +40,7 @@ def test_the_same_project_changes_nothing() -> None:
     assert diff_projects(_project({}), _project({})).is_empty
 
 
-def test_services_that_come_and_go() -> None:
+def test_added_and_removed_services_are_detected() -> None:
     """A new service is created, a missing one removed; without a project all are created."""
     old, new = _project({}), ProjectSpec("shop")
     assert diff_projects(None, old) == ProjectDiff((ServiceDiff("web", ServiceEffect.CREATED),))
@@ -98,7 +98,9 @@ def test_services_that_come_and_go() -> None:
         ),
     ],
 )
-def test_one_change(service: Config, effect: ServiceEffect, changes: list[str]) -> None:
+def test_a_change_either_replaces_tasks_or_applies_in_place(
+    service: Config, effect: ServiceEffect, changes: list[str]
+) -> None:
     """What makes a task replaces it, anything else is changed in place."""
     found = diff_projects(_project({}), _project(service))
     [diff] = found.services
@@ -148,7 +150,7 @@ def test_a_changed_network_replaces_its_users_if_only_new_containers_see_it() ->
     assert [str(each) for each in found.changes] == ["networks.front.labels.a: not set → 1"]
 
 
-def test_the_projects_own_words() -> None:
+def test_a_project_policy_change_affects_no_service() -> None:
     """The project's policy is a change of no service."""
     before = project_of(a_config({})).project
     words = {"x-dray": {"policy": "spread"}}
@@ -156,7 +158,7 @@ def test_the_projects_own_words() -> None:
     assert [str(each) for each in found.changes] == ["x-dray.policy: inherit → spread"]
 
 
-def test_the_same_entries_in_another_order() -> None:
+def test_reordered_entries_count_as_a_change() -> None:
     """The cluster replaces containers for that, so the diff must not be empty."""
     before, after = _project({"tmpfs": ["/a", "/b"]}), _project({"tmpfs": ["/b", "/a"]})
     assert not after.services[0].keeps_tasks_of(before.services[0])

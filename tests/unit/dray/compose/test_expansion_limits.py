@@ -52,7 +52,7 @@ EXPANDING = {
 
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("text", EXPANDING.values(), ids=EXPANDING)
-def test_what_expands_is_counted(text: str) -> None:
+def test_expanded_size_counts_against_the_limit(text: str) -> None:
     """One problem names the limit."""
     result = loaded(text)
     assert isinstance(result, Rejected)

@@ -1,4 +1,4 @@
-"""Every kind of mistake is told exactly, with its place and what was probably meant."""
+"""Every kind of error is reported with its position and a suggestion."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _KINDS_MIN = 120
 
 
 @pytest.mark.parametrize("case", MISTAKES.values(), ids=MISTAKES)
-def test_mistake_is_told(case: tuple[str, ...], check_text) -> None:
+def test_each_error_has_its_position_message_and_hint(case: tuple[str, ...], check_text) -> None:
     """The whole message is known: file, line, column, path, cause and hint."""
     text, *places = case
     found = problems_of({"compose.yaml": text, "bad.env": "A=1\nB?=2\n"})
@@ -20,12 +20,12 @@ def test_mistake_is_told(case: tuple[str, ...], check_text) -> None:
     check_text(found)
 
 
-def test_there_are_enough_kinds() -> None:
+def test_the_error_table_has_a_minimum_number_of_cases() -> None:
     """The table holds many kinds."""
     assert len(MISTAKES) >= _KINDS_MIN
 
 
-def test_all_problems_are_told() -> None:
+def test_all_problems_are_reported_in_file_order() -> None:
     """Loading does not stop at the first problem of a stage, and tells them by place."""
     found = problems_of("services:\n  a: {imag: x}\n  b: {image: 5}\n  c: {image: x, prots: []}\n")
     assert [each.path for each in found] == [

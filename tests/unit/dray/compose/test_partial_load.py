@@ -18,7 +18,9 @@ from dray.files import DiskFiles
         ("network_mode: 'container:shop-db-1'", ("web",), True, False),
     ],
 )
-def test_missing_env_file(tmp_path, keys, names, is_partial, loads):
+def test_a_missing_env_file_fails_only_for_selected_services(
+    tmp_path, keys, names, is_partial, loads
+):
     """A service that may be deployed never loses its variables."""
     path = tmp_path / "compose.yaml"
     path.write_text(f"services: {{db: {{image: x, env_file: no}}, web: {{image: x, {keys}}}}}")

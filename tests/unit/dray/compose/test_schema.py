@@ -1,4 +1,4 @@
-"""The JSON Schema takes what is right, marks what is wrong, and knows every key."""
+"""The JSON Schema accepts valid files, rejects invalid ones, and has every key."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ GOOD: dict[str, Any] = {
 }
 
 
-def test_a_good_file_is_taken() -> None:
+def test_a_valid_file_matches_the_schema() -> None:
     """Short and long forms, variables and extensions satisfy the schema."""
     assert list(violations(GOOD, SCHEMA)) == []
 
@@ -68,7 +68,7 @@ def test_a_good_file_is_taken() -> None:
         ({"x-dray": {"tolerations": [{"effect": "no_execute"}]}}, "x-dray.tolerations"),
     ],
 )
-def test_a_mistake_is_marked_in_its_place(service: dict[str, Any], place: str) -> None:
+def test_a_mistake_violates_the_schema_at_its_path(service: dict[str, Any], place: str) -> None:
     """A misspelt key, a wrong type or a wrong choice violates the schema where it stands."""
     found = list(violations({"services": {"web": {"image": "x", **service}}}, SCHEMA))
     assert found
@@ -107,7 +107,7 @@ def test_a_description_states_the_support() -> None:
     assert described["services.*.provider"].startswith("Refused: ")
 
 
-def test_the_command_prints_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_schema_command_prints_the_schema(capsys: pytest.CaptureFixture[str]) -> None:
     """`dray schema` prints the schema as JSON."""
     assert main(["schema"], {}) == 0
     printed = json.load(io.StringIO(capsys.readouterr().out))

@@ -27,7 +27,7 @@ def test_a_pattern_cannot_backtrack() -> None:
 
 
 @pytest.mark.parametrize("pattern", ["(", r"(a)\1", "a" * 1_001, r"\pL{500}", "*"], ids=range(5))
-def test_a_bad_pattern_is_refused(pattern: str) -> None:
+def test_an_invalid_search_pattern_is_refused(pattern: str) -> None:
     """Malformed, unsupported, too long or too complex."""
     with pytest.raises(InvalidRequest, match="cannot search for this pattern"):
         LinePattern(pattern)

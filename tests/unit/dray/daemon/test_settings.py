@@ -1,4 +1,4 @@
-"""Settings come from the right source, and a wrong one says which, where and why."""
+"""Daemon settings follow source precedence, and errors name the setting and its source."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def _file(folder: Path, content: str) -> str:
     return str(path)
 
 
-def test_the_flags_that_scripts_rely_on() -> None:
+def test_documented_daemon_command_lines_are_parsed() -> None:
     """The fixed command lines of both daemons are read as they are written down."""
     line = "--etcd http://10.0.0.1:2379,http://10.0.0.2:2379 --listen 127.0.0.1:7400 "
     line += "--advertise 10.0.0.1:7400 --data /data"
@@ -57,7 +57,7 @@ def test_the_flags_that_scripts_rely_on() -> None:
     assert node.labels == (("disk", "ssd"), ("zone", "a"))
 
 
-def test_later_sources_win(tmp_path: Path) -> None:
+def test_flags_override_variables_and_variables_override_the_file(tmp_path: Path) -> None:
     """Defaults give way to the file, the file to variables, variables to flags, one by one."""
     file = _file(
         tmp_path, 'restart_wait_s = "1m"\ngossip_port = 1\ndocker_host = "unix:///a"\nname = "f"\n'
@@ -75,7 +75,7 @@ def test_later_sources_win(tmp_path: Path) -> None:
     assert shown["scheduler"] == ("10.0.0.1:7400", "--scheduler")
 
 
-def test_a_file_may_hold_everything(tmp_path: Path) -> None:
+def test_a_settings_file_accepts_native_toml_types(tmp_path: Path) -> None:
     """Lists, tables, numbers and times are read in TOML's own types as well."""
     file = _file(
         tmp_path,
@@ -117,7 +117,7 @@ def test_the_default_file_may_be_missing_and_a_named_one_may_not(tmp_path: Path)
         _node("--config", str(tmp_path / "missing.toml"))
 
 
-def test_flags_can_undo_a_switch() -> None:
+def test_a_flag_turns_off_a_switch_set_by_a_variable() -> None:
     """What a variable switched on, a flag switches off."""
     assert _node(DRAY_NODE_INSECURE="1").insecure
     assert not _node("--no-insecure", DRAY_NODE_INSECURE="1").insecure
@@ -181,7 +181,7 @@ def test_a_wrong_file_is_named(tmp_path: Path, content: str, message: str) -> No
     assert "dray.toml" in str(caught.value)
 
 
-def test_all_that_is_wrong_is_told_at_once(check_text) -> None:
+def test_all_invalid_settings_are_reported_at_once(check_text) -> None:
     """What is missing and what is out of bounds come in one message, with how to give it."""
     with pytest.raises(InvalidRequest) as caught:
         SchedulerSettings.load(["--lease-ttl-s", "1s"], {})
@@ -203,7 +203,9 @@ def test_all_that_is_wrong_is_told_at_once(check_text) -> None:
     ],
     ids=" ".join,
 )
-def test_settings_of_the_scheduler_that_contradict(arguments: tuple[str, ...], check_text) -> None:
+def test_contradictory_scheduler_settings_are_refused(
+    arguments: tuple[str, ...], check_text
+) -> None:
     """What cannot hold together is refused before anything starts."""
     with pytest.raises(InvalidRequest) as caught:
         _scheduler(*arguments)
@@ -222,14 +224,14 @@ def test_secrets_do_not_show() -> None:
     assert "hunter2" not in str(caught.value)
 
 
-def test_tls_files_come_together() -> None:
+def test_three_tls_files_enable_mutual_tls() -> None:
     """Three files make mutual TLS, none makes plain text."""
     assert _node().tls_files is None
     settings = _node("--tls-cert", "/c", "--tls-key", "/k", "--tls-ca", "/a")
     assert settings.tls_files == TlsFiles(Path("/c"), Path("/k"), Path("/a"))
 
 
-def test_settings_do_not_change_and_read_nothing_by_themselves(
+def test_settings_are_frozen_and_ignore_the_process_environment(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The object is frozen, and constructing it looks at no environment."""
@@ -255,7 +257,7 @@ def test_every_setting_is_explained(settings: type[DaemonSettings]) -> None:
             assert settings.flag_of(name) in flat
 
 
-def test_help_ends_the_program(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_exits_0_without_required_flags(capsys: pytest.CaptureFixture[str]) -> None:
     """`--help` prints and ends with 0, also while required flags are missing."""
     with pytest.raises(SystemExit) as caught:
         SchedulerSettings.load(["--help"], {})
@@ -264,7 +266,7 @@ def test_help_ends_the_program(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.parametrize("seconds", ["3", "3.0", " 3s ", "3000ms"])
-def test_times_have_a_unit_or_the_one_of_their_name(seconds: str) -> None:
+def test_a_bare_duration_uses_the_unit_in_the_settings_name(seconds: str) -> None:
     """A plain number is in the unit that the setting's name ends with."""
     settings: Any = _node(DRAY_NODE_RESTART_WAIT_S=seconds)
     assert settings.restart_wait_s == 3.0

@@ -29,7 +29,7 @@ SCALED = {"scale": 2, "configs": [{"source": "c", "mode": "0400"}]}
         ({"pull_policy": "never"}, "x", "", "rebuild"),
     ],
 )
-def test_warnings_are_for_new_services(tmp_path, service, content, docker, expected):
+def test_only_new_services_get_container_warnings(tmp_path, service, content, docker, expected):
     """Each has a remedy that silences it, and none is repeated for a deployed service."""
     (tmp_path / "config.json").write_text(docker)
     (tmp_path / "script").touch(0o755)

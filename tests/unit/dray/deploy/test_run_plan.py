@@ -26,7 +26,7 @@ SHOP = ProjectSpec(
 )
 
 
-def test_a_new_project_gets_all_but_the_service():
+def test_a_run_in_a_new_project_deploys_all_but_its_service():
     """Its volume is the one that `up` uses later."""
     plan = plan_run(SHOP, "web", None, may_update=True)
     assert (plan.project, plan.service) == (replace(SHOP, services=(DB,)), WEB)

@@ -36,14 +36,14 @@ def make_source(text):
         ("/a/c.yaml /keys/prod/.env", "/a/c.yaml /keys/staging/.env", True),
     ],
 )
-def test_which_sources_differ(before, now, differs):
+def test_source_changes_are_detected_symmetrically(before, now, differs):
     """The answer is the same in both directions."""
     sources = make_source(before), make_source(now)
     assert bool(describe_source_change("shop", *sources)) is differs
     assert bool(describe_source_change("shop", *reversed(sources))) is differs
 
 
-def test_unknown_and_synced_sources():
+def test_an_unknown_source_is_tolerated_and_a_repository_is_named():
     """An older deployment has no source; a repository is named, without control characters."""
     now = make_source("/a/c.yaml")
     assert not describe_source_change("shop", None, now)

@@ -1,4 +1,4 @@
-"""A disk without room for etcd's next log is told from others."""
+"""A disk without space for etcd's next log file is detected."""
 
 from __future__ import annotations
 
@@ -24,6 +24,6 @@ def test_etcd_needs_64_mb(
     assert is_etcd_disk_full() is is_full
 
 
-def test_a_machine_without_etcd_has_no_such_disk(tmp_path: Path) -> None:
+def test_a_host_without_etcd_has_no_etcd_disk(tmp_path: Path) -> None:
     """The folder is not there."""
     assert not is_etcd_disk_full(str(tmp_path / "etcd"))

@@ -34,7 +34,7 @@ table inet office {
 """
 
 
-def test_chains_that_close() -> None:
+def test_chains_with_a_drop_policy_are_detected() -> None:
     """Those whose policy is to drop, but iptables' own, in which accepts of others count."""
     assert find_default_drop_chains(RULESET, "input") == ("inet filter input",)
     assert find_default_drop_chains(RULESET, "forward") == ("inet office way",)
@@ -50,13 +50,13 @@ def test_chains_that_close() -> None:
         ),
     ],
 )
-def test_commands_that_open_ports(tools: tuple[str, ...], said: str) -> None:
+def test_port_opening_commands_match_the_firewall_in_use(tools: tuple[str, ...], said: str) -> None:
     """Those of the tool that is in use; of both while nobody knows."""
     assert open_ports_command(("1/tcp", "2/udp"), tools) == said
     assert said in open_ports_command(("1/tcp", "2/udp"))
 
 
-def test_several_ports_of_one_protocol() -> None:
+def test_one_ufw_rule_opens_several_ports_of_a_protocol() -> None:
     """One rule of ufw opens them all."""
     said = open_ports_command(("7400/tcp", "7401/udp", "7401/tcp"), ("ufw",))
     assert said == "ufw allow 7400,7401/tcp && ufw allow 7401/udp"
@@ -78,6 +78,8 @@ def test_several_ports_of_one_protocol() -> None:
         ("firewalld", "\n", ALL),
     ],
 )
-def test_ports_that_are_closed(tool: str, said: str, closed: tuple[str, ...]) -> None:
+def test_ports_without_a_rule_are_reported_as_blocked(
+    tool: str, said: str, closed: tuple[str, ...]
+) -> None:
     """Those without a rule; who may use the rule does not count."""
     assert find_blocked_ports(ALL, tool, said) == closed

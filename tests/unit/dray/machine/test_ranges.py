@@ -33,14 +33,14 @@ OWN = frozenset({"dray0", "dray-vx"})
         "covering-link", "inside", "host-in-vips", "equal",
     ],
 )  # fmt: skip
-def test_routes(route: HostRoute, said: str) -> None:
+def test_routes_that_overlap_a_cluster_range_are_reported(route: HostRoute, said: str) -> None:
     """A route inside a range, or a network around it, is in the way; a router's is not."""
     found = describe_range_conflicts([RANGE, VIPS], [route], own_devices=OWN)
     assert bool(found) == bool(said)
     assert said in "".join(found)
 
 
-def test_nodes_inside_the_range() -> None:
+def test_a_node_address_inside_the_container_range_is_reported() -> None:
     """A node whose own address lies in the containers' range cannot take part."""
     (said,) = describe_range_conflicts(
         [RANGE, VIPS], [], own_devices=OWN, peers=["10.193.0.4", "10.1.0.1"]
@@ -49,7 +49,7 @@ def test_nodes_inside_the_range() -> None:
     assert "--range" in said
 
 
-def test_ranges_that_overlap_each_other() -> None:
+def test_overlapping_cluster_ranges_are_reported() -> None:
     """The ranges of containers and services must be apart."""
     (said,) = describe_range_conflicts(["10.0.0.0/8", VIPS], [], own_devices=OWN)
     assert said == "the cluster's ranges 10.0.0.0/8 and 10.224.0.0/16 overlap"
@@ -67,7 +67,9 @@ def test_ranges_that_overlap_each_other() -> None:
     ],
     ids=["link", "host", "router", "default", "elsewhere", "unreachable"],
 )
-def test_addresses_that_files_name(route: HostRoute, is_taken: bool) -> None:
+def test_a_static_address_in_the_hosts_network_is_a_conflict(
+    route: HostRoute, is_taken: bool
+) -> None:
     """One that a neighbour of the machine may have is none for a service."""
     found = describe_static_ip_conflicts(["10.5.0.9"], [route])
     assert bool(found) is is_taken

@@ -22,7 +22,9 @@ NFTABLES = {"LiveRestoreEnabled": True, "FirewallBackend": {"Driver": "nftables"
         ({"FirewallBackend": None}, False, []),
     ],
 )
-def test_what_will_go_wrong(info: dict[str, object], keeps: bool, said: list[str]) -> None:
+def test_only_known_restart_risks_are_reported(
+    info: dict[str, object], keeps: bool, said: list[str]
+) -> None:
     """Only what is known to: engines of before 29 say nothing of a firewall."""
     found = list(find_restart_risks(info, keeps_forwarding=keeps))
     assert len(found) == len(said)
@@ -31,7 +33,7 @@ def test_what_will_go_wrong(info: dict[str, object], keeps: bool, said: list[str
         assert repair
 
 
-def test_how_containers_are_kept() -> None:
+def test_the_live_restore_hint_depends_on_the_hosts_state() -> None:
     """By one command on a new machine; Swarm mode has to end first."""
     off: dict[str, object] = {"LiveRestoreEnabled": False}
     ((_, new),) = find_restart_risks(off, keeps_forwarding=True, has_settings=False)
@@ -51,7 +53,9 @@ def test_how_containers_are_kept() -> None:
         ("net.ipv4.ip_forward=0\n", False),
     ],
 )
-def test_files_that_are_read_at_boot(tmp_path: Path, text: str, is_kept: bool) -> None:
+def test_boot_settings_are_parsed_in_both_spellings_without_comments(
+    tmp_path: Path, text: str, is_kept: bool
+) -> None:
     """In both ways of writing a name, and not what is commented out."""
     (tmp_path / "10-office.conf").write_text(text)
     assert is_ip_forwarding_persistent([str(tmp_path)], Path("/nowhere")) is is_kept

@@ -113,7 +113,7 @@ def test_a_template_is_filled_in_as_go_does_it(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", REFUSED.values(), ids=REFUSED)
-def test_what_is_wrong_is_named(text: str, check_text) -> None:
+def test_a_template_error_names_the_action_and_a_fix(text: str, check_text) -> None:
     """The message begins with the action, and says what to write if that is known."""
     found = expand_placeholders(text, GIVEN)
     assert isinstance(found, TemplateProblem)
@@ -126,7 +126,7 @@ def test_functions_can_be_added_for_one_template() -> None:
     assert isinstance(expand_placeholders('{{env "A"}}', GIVEN), TemplateProblem)
 
 
-def test_a_result_has_a_bound() -> None:
+def test_template_output_length_is_limited() -> None:
     """As long as it may be is not too long."""
     text = "{{/**/}}" + "x" * OUTPUT_LENGTH_MAX
     assert expand_placeholders(text, GIVEN) == "x" * OUTPUT_LENGTH_MAX

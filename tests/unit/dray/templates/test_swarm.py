@@ -135,7 +135,7 @@ def test_a_variable_for_another_program_stays_as_it_is(text: str) -> None:
     assert not mistakes
 
 
-def test_every_mistake_of_a_container_is_told_with_its_place() -> None:
+def test_every_invalid_placeholder_is_reported_with_its_path() -> None:
     """What is wrong stays as it was, and the rest is filled in."""
     container = ContainerSpec(
         IMAGE,
@@ -165,7 +165,7 @@ def test_a_host_name_has_at_most_64_bytes(length: int, is_right: bool) -> None:
     assert [*mistakes] == ([] if is_right else [("hostname",)])
 
 
-def test_a_volume_gets_its_name_options_and_labels() -> None:
+def test_volume_name_options_and_labels_are_expanded_per_task() -> None:
     """Those of the task that mounts it."""
     volume = VolumeSpec(
         "data",
@@ -196,7 +196,9 @@ def test_a_volume_gets_its_name_options_and_labels() -> None:
         ("{{", ValueScope.TASK),
     ],
 )
-def test_who_has_the_same_name_is_read_off_the_template(name: str, expected: ValueScope) -> None:
+def test_a_name_template_determines_service_slot_or_task_scope(
+    name: str, expected: ValueScope
+) -> None:
     """It decides whether data in a volume of that name belongs to a service, a slot or a task."""
     assert value_scope(name) is expected
 
@@ -215,14 +217,14 @@ def test_who_has_the_same_name_is_read_off_the_template(name: str, expected: Val
         ("{{" * 9, "{{" * 9, True),
     ],
 )
-def test_volumes_are_known_again_by_their_template(
+def test_volumes_are_recognized_by_their_name_template(
     template: str, name: str, expected: bool
 ) -> None:
     """`dray down --volumes` removes them, and none that only looks a little like them."""
     assert could_expand_to(template, name) is expected
 
 
-def test_a_service_without_placeholders_is_known() -> None:
+def test_a_service_without_placeholders_is_detected() -> None:
     """It runs on nodes of older releases, and its text means what it did before."""
     assert not container_has_placeholders(ContainerSpec(IMAGE, command=("{{.Task.Slot}}",)), ())
     container = ContainerSpec(IMAGE, hostname="web-{{.Task.Slot}}")
@@ -258,7 +260,9 @@ def content(template: bytes) -> bytes | TemplateProblem:
         (b"\xff\xfe{{.Task.Slot}}\r\n", b"\xff\xfe2\r\n"),
     ],
 )
-def test_a_content_has_variables_secrets_and_configs(template: bytes, expected: bytes) -> None:
+def test_templated_content_can_use_variables_secrets_and_configs(
+    template: bytes, expected: bytes
+) -> None:
     """Under the names that they are mounted by; what they contain is no template there."""
     assert content(template) == expected
 
@@ -266,7 +270,9 @@ def test_a_content_has_variables_secrets_and_configs(template: bytes, expected: 
 @pytest.mark.parametrize(
     "template", [b'{{secret "pin"}}', b'a\n{{config "x"}}', b"{{env}}", b"{{.Message}}"]
 )
-def test_what_a_content_cannot_have_is_told(template: bytes, check_text) -> None:
+def test_an_error_in_templated_content_is_reported_with_its_line(
+    template: bytes, check_text
+) -> None:
     """With the line."""
     found = content(template)
     assert isinstance(found, TemplateProblem)

@@ -23,7 +23,7 @@ async def exchange(response: bytes, body: bytes = b"") -> tuple[bytes, HttpRespo
     return bytes(sent), received
 
 
-async def test_a_request_has_its_length() -> None:
+async def test_a_request_has_a_content_length() -> None:
     """The server also learns that no other request follows."""
     sent, response = await exchange(b"HTTP/1.1 400 Bad Request\r\nX-Id: 1\r\n\r\n", b"{}")
     assert sent == (

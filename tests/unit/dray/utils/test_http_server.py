@@ -30,7 +30,7 @@ async def exchange(raw: bytes) -> bytes:
     return bytes(sent)
 
 
-async def test_a_response_has_its_length() -> None:
+async def test_a_response_has_a_content_length() -> None:
     """A client that sends nothing gets none."""
     expected = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nConnection: close\r\n\r\nhi"
     assert await exchange(POST % (2, b"hi")) == expected

@@ -1,4 +1,4 @@
-"""Does a view stay what it was while the map goes on changing, and does it know what changed?"""
+"""A sharded map's views are immutable, and report the keys that changed between them."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dray.utils.sharded_map import ShardedMap, ShardedMapView, changed_keys
 from tests.support.builders import task_id
 
 
-def test_a_view_does_not_change() -> None:
+def test_a_view_is_unaffected_by_later_writes() -> None:
     """Puts and drops after a view show in the next one only; equal moments share one view."""
     shards: ShardedMap[TaskId, int] = ShardedMap()
     for number in range(100):
@@ -30,7 +30,7 @@ def test_a_view_does_not_change() -> None:
     assert shards.get(task_id(2)) is None
 
 
-def test_a_change_copies_one_part() -> None:
+def test_a_write_copies_only_one_shard() -> None:
     """What did not change is the same object in both views."""
     shards: ShardedMap[TaskId, tuple[int]] = ShardedMap()
     for number in range(10_000):
@@ -43,7 +43,7 @@ def test_a_change_copies_one_part() -> None:
 
 
 @pytest.mark.unmeasured
-def test_views_know_what_was_written_between_them() -> None:
+def test_changed_keys_are_found_between_any_two_views() -> None:
     """Of any two views the changed keys are found, also when others were taken in between."""
     shards: ShardedMap[TaskId, tuple[int]] = ShardedMap()
     views: list[ShardedMapView[TaskId, tuple[int]]] = []
@@ -64,7 +64,7 @@ def test_views_know_what_was_written_between_them() -> None:
             assert set(found) == set(changed_keys(dict(one), dict(other)))
 
 
-def test_what_was_written_is_forgotten_in_bounds() -> None:
+def test_changed_keys_are_still_found_beyond_the_history_limit() -> None:
     """Beyond the bound, and between maps, everything is compared: the answer is the same."""
     shards: ShardedMap[TaskId, int] = ShardedMap(written_keys_max=10)
     start = shards.view()
@@ -87,7 +87,7 @@ def test_what_was_written_is_forgotten_in_bounds() -> None:
     assert last.written_since(ShardedMap[TaskId, int]().view()) is None
 
 
-def test_copies_go_their_own_ways() -> None:
+def test_copies_are_independent() -> None:
     """A copy has the same entries, whatever the keys are, and neither shows the other's changes."""
     first: ShardedMap[tuple[int, str], int] = ShardedMap(parts=4, number_of=hash)
     for number in range(20):

@@ -9,7 +9,7 @@ from dray.utils.toml_text import parse_toml
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
-def test_byte_order_marks_and_line_ends(encoding: str, line_end: str) -> None:
+def test_byte_order_marks_and_crlf_are_accepted(encoding: str, line_end: str) -> None:
     """Notepad and PowerShell write a byte-order mark."""
     assert parse_toml(f'# c{line_end}a = "é"{line_end}'.encode(encoding)) == {"a": "é"}
 
@@ -25,7 +25,7 @@ def test_byte_order_marks_and_line_ends(encoding: str, line_end: str) -> None:
     ],
     ids=["latin-1", "no mark", "space", "quotes", "depth"],
 )
-def test_the_cause_is_named(content: bytes, cause: str) -> None:
+def test_an_unreadable_toml_file_is_refused_with_the_cause(content: bytes, cause: str) -> None:
     """The parser's own words would point at a line that looks right."""
     with pytest.raises(ValueError, match=cause):
         parse_toml(content)

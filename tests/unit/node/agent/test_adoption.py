@@ -66,7 +66,7 @@ def adopt(
         (S.FAILED, None, S.FAILED),
     ],
 )
-def test_every_step_is_entered_again(
+def test_adoption_resumes_from_every_stored_step(
     before: AttemptState, container: Container | None, to: AttemptState
 ) -> None:
     """What runs is left alone, what ended has ended, and unfinished steps are made again."""
@@ -78,12 +78,12 @@ def test_every_step_is_entered_again(
         assert state.container_id == container.container_id
 
 
-def test_nothing_known_and_nothing_there_is_nothing() -> None:
+def test_no_state_and_no_container_give_no_task() -> None:
     """There is no task without a state and a container."""
     assert adopt(None, None) is None
 
 
-def test_a_container_that_nobody_wrote_down_is_taken_as_it_is() -> None:
+def test_an_unrecorded_container_is_adopted_untouched() -> None:
     """Its labels say whose it is; it is watched, never touched."""
     state = adopt(None, a_container(attempt=3, ipv4_address="10.192.0.9"))
     assert state is not None
@@ -94,7 +94,7 @@ def test_a_container_that_nobody_wrote_down_is_taken_as_it_is() -> None:
     assert created.state is S.STARTING
 
 
-def test_a_later_attempt_than_the_one_written_down_wins() -> None:
+def test_a_later_attempt_overrides_the_stored_one() -> None:
     """(attempt, state) never goes back, also when the last write was lost."""
     state = adopt(a_state(S.FAILED, ends_unix_s=(1.0,)), a_container(attempt=2))
     assert state is not None
@@ -108,7 +108,7 @@ def test_a_container_of_an_older_attempt_says_nothing_of_the_newest() -> None:
     assert (state.attempt, state.state) == (2, S.PULLING)
 
 
-def test_a_restart_of_the_machine_is_not_the_tasks_failure() -> None:
+def test_a_reboot_does_not_count_as_a_task_failure() -> None:
     """Its next attempt is due at once and its policy's limits are untouched."""
     for container in (a_container(C.EXITED, exit_code=0), None):
         state = adopt(a_state(S.RUNNING, failures=4), container, is_reboot=True)
@@ -118,7 +118,7 @@ def test_a_restart_of_the_machine_is_not_the_tasks_failure() -> None:
         assert "node was rebooted" in state.reason
 
 
-def test_a_back_off_goes_on_for_what_is_left_of_it() -> None:
+def test_a_back_off_resumes_with_its_remaining_time() -> None:
     """Also when the clock was set back meanwhile: it has a cap."""
     state = adopt(a_state(S.FAILED, next_attempt_unix_s=NOW.unix_s + 7), None)
     assert state is not None
@@ -128,7 +128,7 @@ def test_a_back_off_goes_on_for_what_is_left_of_it() -> None:
     assert state.wait_until_at_s == NOW.monotonic_s + 600
 
 
-def test_health_is_looked_at() -> None:
+def test_adoption_reads_current_health() -> None:
     """A check that changed meanwhile is known at once."""
     state = adopt(a_state(S.RUNNING, health=Health.STARTING), a_container(health=Health.HEALTHY))
     assert state is not None
@@ -143,7 +143,7 @@ def test_containers_are_sorted_by_task_and_attempt() -> None:
         assert find_newest_containers(order, {}) == {TaskId("a"): new, TaskId("b"): other}
 
 
-def test_what_was_made_ahead_waits_for_its_attempt() -> None:
+def test_a_precreated_container_is_not_adopted_before_its_attempt() -> None:
     """The container before it is the task's, whether it runs again or has ended."""
     ahead = a_container(C.CREATED, attempt=3)
     states = {TaskId("a"): a_state(S.RUNNING, attempt=2)}

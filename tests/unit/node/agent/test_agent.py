@@ -131,7 +131,7 @@ async def test_a_daemon_that_is_killed_adopts_what_runs(rig: FakeRig) -> None:
         await rig.gone(2)
 
 
-async def test_what_crashes_is_restarted_with_its_number_kept(rig: FakeRig) -> None:
+async def test_a_crashing_task_restarts_and_keeps_its_attempt_count(rig: FakeRig) -> None:
     """A crash loop is visible; old containers do not pile up; a new daemon counts on."""
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(an_entry(command=CRASHES),))
@@ -163,7 +163,7 @@ async def test_a_removed_task_leaves_no_container_of_an_early_attempt(
         assert not rig.engine.containers
 
 
-async def test_a_task_whose_policy_says_so_stays_ended(rig: FakeRig) -> None:
+async def test_a_completed_task_is_not_restarted_against_its_policy(rig: FakeRig) -> None:
     """What completed is reported once and kept for its output until it is unlisted."""
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(an_entry(command=ENDS, restart=NEVER),))
@@ -178,7 +178,9 @@ async def test_a_task_whose_policy_says_so_stays_ended(rig: FakeRig) -> None:
 
 
 @pytest.mark.parametrize("call", list(Call))
-async def test_a_refusal_rejects_the_attempt_with_its_words(rig: FakeRig, call: Call) -> None:
+async def test_an_engine_refusal_rejects_the_attempt_with_its_message(
+    rig: FakeRig, call: Call
+) -> None:
     """The reason is the engine's, and the next attempt succeeds when it is gone."""
     rig.engine.refuse(call, Refused(RefusalKind.DISK_FULL, "no space left on device"))
     rig.engine.registry[IMAGE] = rig.engine.images[IMAGE]
@@ -190,7 +192,7 @@ async def test_a_refusal_rejects_the_attempt_with_its_words(rig: FakeRig, call: 
         await rig.reached(S.RUNNING, attempt=2)
 
 
-async def test_an_image_that_does_not_exist_ends_in_a_reason(rig: FakeRig) -> None:
+async def test_a_missing_image_fails_the_attempt_with_a_reason(rig: FakeRig) -> None:
     """Nothing is left of an attempt that never ran."""
     async with rig.daemon():
         entry = an_entry(image=ImageOptions("nope:1"), restart=RestartPolicy(RestartCondition.NONE))
@@ -216,7 +218,9 @@ async def test_an_image_of_another_platform_is_refused_before_it_runs(rig: FakeR
 
 
 @pytest.mark.parametrize("platform", ["", "linux/arm64"], ids=["unsaid", "asked"])
-async def test_a_foreign_image_that_fails_says_so(rig: FakeRig, platform: str) -> None:
+async def test_a_failing_image_of_another_platform_names_the_mismatch(
+    rig: FakeRig, platform: str
+) -> None:
     """What was asked for is tried, and so is what the kernel may run without telling."""
     rig.engine.registry["web:arm"] = "linux/arm64"
     rig.emulated = frozenset() if platform else None
@@ -231,7 +235,7 @@ async def test_a_foreign_image_that_fails_says_so(rig: FakeRig, platform: str) -
         assert "exit code 3: image is linux/arm64, node is linux/amd64" in report.reason
 
 
-async def test_docker_away_is_waited_for(rig: FakeRig) -> None:
+async def test_tasks_wait_out_an_engine_outage(rig: FakeRig) -> None:
     """Nothing is declared dead; the steps go on when it is back."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -247,7 +251,7 @@ async def test_docker_away_is_waited_for(rig: FakeRig) -> None:
         assert (await rig.reached(S.RUNNING)).attempt == 1
 
 
-async def test_a_machine_that_was_restarted_starts_from_disk_after_the_wait(rig: FakeRig) -> None:
+async def test_after_a_reboot_tasks_start_from_disk_without_a_leader(rig: FakeRig) -> None:
     """Without a leader the tasks come back by themselves; jobs wait for one."""
     job = an_entry("job", is_job=True)
     tasks = (a_task(1), a_task(2, "job"))
@@ -286,7 +290,7 @@ async def test_a_machine_that_was_restarted_starts_from_disk_after_the_wait(rig:
         "service is restarted at once",
     ],
 )
-async def test_what_fails_is_told_with_its_last_words(
+async def test_a_failure_is_reported_with_its_log_tail(
     rig: FakeRig, is_job: bool, exit_code: int, restart: RestartPolicy
 ) -> None:
     """From the first report on: a leader tells each failure once. What ends well is not read."""
@@ -358,7 +362,7 @@ class _LearnsLate(FakeRuntime):
         return await super().was_oom_killed(container_id)
 
 
-async def test_the_reason_of_an_end_keeps_the_next_attempt_waiting_for_nothing(
+async def test_reporting_an_exit_reason_does_not_delay_the_restart(
     rig: FakeRig,
 ) -> None:
     """The leader hears of the end with all that is known of it, then of what runs since."""
@@ -375,7 +379,7 @@ async def test_the_reason_of_an_end_keeps_the_next_attempt_waiting_for_nothing(
         assert (await rig.reached(S.RUNNING, attempt=2)).reason == ""
 
 
-async def test_what_ended_without_a_daemon_is_told_with_everything_else(rig: FakeRig) -> None:
+async def test_exits_during_daemon_downtime_are_in_the_first_report(rig: FakeRig) -> None:
     """The first that the leader hears is all tasks: one that is absent would be gone."""
     async with rig.daemon():
         await rig.assign(a_task(1), a_task(2), entries=(an_entry(restart=LATER),))
@@ -388,7 +392,7 @@ async def test_what_ended_without_a_daemon_is_told_with_everything_else(rig: Fak
         assert (await rig.reached(S.FAILED)).reason == "it failed with exit code 3"
 
 
-async def test_an_end_that_is_being_told_holds_up_no_order(rig: FakeRig) -> None:
+async def test_a_pending_exit_report_does_not_delay_a_stop(rig: FakeRig) -> None:
     """Who is told to stop after a crash is reported as stopped at once."""
     async with rig.daemon() as agent:
         await rig.assign(a_task(1))
@@ -403,7 +407,7 @@ async def test_an_end_that_is_being_told_holds_up_no_order(rig: FakeRig) -> None
         assert agent.tasks.now().monotonic_s - began_s < EXIT_REPORT_HOLD_S
 
 
-async def test_bad_health_is_told_with_what_the_check_said(rig: FakeRig) -> None:
+async def test_an_unhealthy_task_is_reported_with_its_check_output(rig: FakeRig) -> None:
     """The check's own words are the reason of the attempt that was ended for it."""
     check = Healthcheck(HealthcheckKind.EXEC, SICK, interval_s=0.05, retries=1)
     async with rig.daemon():
@@ -433,7 +437,7 @@ async def test_only_a_ready_task_waits_for_its_withdrawal(rig, monkeypatch, is_r
     assert bool(waits) is is_ready
 
 
-async def test_a_new_restart_rule_ends_what_is_ill_already(rig: FakeRig) -> None:
+async def test_a_new_restart_rule_stops_an_already_unhealthy_task(rig: FakeRig) -> None:
     """Its health does not change any more, so nothing else would."""
     check = Healthcheck(HealthcheckKind.EXEC, SICK, interval_s=0.05, retries=1)
     async with rig.daemon():
@@ -447,7 +451,7 @@ async def test_a_new_restart_rule_ends_what_is_ill_already(rig: FakeRig) -> None
         assert reason.startswith("its health check failed: exit code 22: HTTP 502 Bad Gateway")
 
 
-async def test_an_agent_that_has_failed_tells_of_tasks_as_they_are(
+async def test_a_failed_agent_still_reports_current_task_states(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever was to explain an end is gone with it."""
@@ -465,7 +469,7 @@ async def test_an_agent_that_has_failed_tells_of_tasks_as_they_are(
         await asyncio.wait({again})
 
 
-async def test_what_moved_away_meanwhile_is_not_started(rig: FakeRig) -> None:
+async def test_a_task_that_moved_during_downtime_is_not_started(rig: FakeRig) -> None:
     """A leader that answers within the wait decides."""
     rig.restart_wait_s = 600.0
     async with rig.daemon():
@@ -484,7 +488,7 @@ async def test_what_moved_away_meanwhile_is_not_started(rig: FakeRig) -> None:
         assert len(running(rig)) == 1
 
 
-async def test_tasks_wait_for_what_they_depend_on_here(rig: FakeRig) -> None:
+async def test_tasks_wait_for_their_local_dependencies(rig: FakeRig) -> None:
     """A dependency that is healthy, then the dependant; the reason says what it waits for."""
     check = Healthcheck(HealthcheckKind.EXEC, ("check",), interval_s=60.0, start_period_s=60.0)
     db = an_entry("db", healthcheck=check)
@@ -566,7 +570,7 @@ async def test_configs_and_secrets_become_files_and_are_checked(rig: FakeRig) ->
         assert not await asyncio.to_thread(folder.exists)
 
 
-async def test_a_lent_network_stack_waits_for_its_owner(rig: FakeRig) -> None:
+async def test_a_shared_network_stack_waits_for_its_owner(rig: FakeRig) -> None:
     """`network_mode: service:…` attaches to the container of that service on this node."""
     lender = an_entry("db")
     entry = an_entry(network_mode=NetworkMode.SERVICE, network_mode_target="db")
@@ -620,7 +624,7 @@ async def test_a_restored_task_does_not_share_a_volume_with_its_orphan(
         assert len(running(rig)) == (1 if has_volume else 2)
 
 
-async def test_a_container_that_nobody_can_explain_is_an_orphan(rig: FakeRig) -> None:
+async def test_an_unknown_container_becomes_an_orphan(rig: FakeRig) -> None:
     """A node that lost its files stops nothing."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -655,7 +659,7 @@ async def test_an_assignment_may_come_while_containers_are_adopted(
         assert len(running(rig)) == 3
 
 
-async def test_events_that_are_lost_cost_a_delay(
+async def test_polling_detects_changes_whose_events_were_lost(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An end and a change of health that the engine never tells are found by looking."""
@@ -674,7 +678,7 @@ async def test_events_that_are_lost_cost_a_delay(
         await rig.until(lambda: rig.agent.tasks.reports[ill].health is Health.HEALTHY, "healthy")
 
 
-async def test_what_nobody_can_explain_is_not_begun_again(rig: FakeRig) -> None:
+async def test_an_exited_orphan_restarts_only_once_assigned(rig: FakeRig) -> None:
     """Its container ends: the agent goes on, and begins it again once an assignment lists it."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -700,7 +704,7 @@ async def test_a_refused_assignment_changes_nothing(rig: FakeRig) -> None:
         assert len(running(rig)) == 1
 
 
-async def test_a_container_that_somebody_removed_comes_back(rig: FakeRig) -> None:
+async def test_an_externally_removed_container_is_recreated(rig: FakeRig) -> None:
     """The attempt has failed with that reason, and the next one runs."""
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(an_entry(restart=RestartPolicy(delay_s=0.3)),))
@@ -743,7 +747,7 @@ async def test_a_paused_container_is_stopped_like_any_other(rig: FakeRig) -> Non
         assert container.seen().state is ContainerState.EXITED
 
 
-async def test_what_is_here_needs_no_leader_to_start_again(rig: FakeRig) -> None:
+async def test_a_restart_with_a_local_image_needs_no_leader_or_registry(rig: FakeRig) -> None:
     """Neither its registry nor who knows its credentials is asked."""
     login = ContentRef(ContentKind.REGISTRY_AUTH, registry_of(IMAGE), "", b"", 1)
     parts = ProjectParts("shop", contents=(login,))
@@ -772,7 +776,7 @@ async def test_a_revision_is_kept_for_as_long_as_the_stream_lasts(rig: FakeRig) 
         assert refused.kind is RejectionKind.SPEC_MISSING
 
 
-async def test_an_end_that_the_engine_has_not_told_is_published_at_once(rig: FakeRig) -> None:
+async def test_a_process_exit_is_published_before_the_engine_reports_it(rig: FakeRig) -> None:
     """A process that is gone serves nothing; if its container runs after all, it does again."""
     async with rig.daemon() as agent:
         await rig.assign(a_task(1), a_task(2))
@@ -791,7 +795,7 @@ async def test_an_end_that_the_engine_has_not_told_is_published_at_once(rig: Fak
         await rig.published(1, 2)
 
 
-async def test_clients_without_another_endpoint_wait_for_one_that_returns(rig: FakeRig) -> None:
+async def test_a_restarting_container_is_published_as_starting(rig: FakeRig) -> None:
     """From its end until it runs again, or for good, a container is published as starting."""
     async with rig.daemon() as agent:
         await rig.assign(a_task(1), a_task(2))
@@ -804,7 +808,7 @@ async def test_clients_without_another_endpoint_wait_for_one_that_returns(rig: F
         await rig.published(2)
 
 
-async def test_a_machine_that_stops_ends_containers_and_has_them_back(rig: FakeRig) -> None:
+async def test_containers_stop_at_shutdown_and_return_after_boot(rig: FakeRig) -> None:
     """Nothing starts before the machine's next start, then everything does, without a failure."""
     needs_db = (Dependency("db"),)
     entries = (an_entry(depends_on=needs_db), an_entry("db"))
@@ -835,7 +839,7 @@ class _TellsEnds(FakeRuntime):
         return found
 
 
-async def test_the_next_container_is_made_while_the_engine_tidies_up(rig: FakeRig) -> None:
+async def test_the_next_container_is_precreated_during_engine_cleanup(rig: FakeRig) -> None:
     """It is the one that runs, and nothing else is left when the task goes."""
     rig.connect = lambda: _TellsEnds(rig.engine)
     async with rig.daemon() as agent:
@@ -875,7 +879,7 @@ class _BreaksOff(FakeRuntime):
         return await super().create(request)
 
 
-async def test_what_was_not_made_ahead_is_made_in_its_turn(rig: FakeRig) -> None:
+async def test_a_failed_precreation_falls_back_to_normal_creation(rig: FakeRig) -> None:
     """The task goes on."""
     runtime = _BreaksOff(rig.engine)
     rig.connect = lambda: runtime
@@ -905,7 +909,7 @@ class _Restarts(FakeRuntime):
         return await super().wait(container_id, process_ended)
 
 
-async def test_what_was_made_ahead_goes_when_somebody_restarts_a_container(rig: FakeRig) -> None:
+async def test_a_manual_restart_discards_the_precreated_container(rig: FakeRig) -> None:
     """`docker restart` keeps the container, and the task its attempt."""
     rig.connect = lambda: _Restarts(rig.engine)
     async with rig.daemon():

@@ -88,7 +88,7 @@ def a_state(
     return dataclasses.replace(base, **changes)  # type: ignore[arg-type]
 
 
-def test_the_first_assignment_is_taken_with_its_parts() -> None:
+def test_the_first_assignment_is_accepted_with_its_specs() -> None:
     """What comes out holds every spec that its tasks need, and the projects' parts."""
     parts = ProjectParts("shop")
     taken = validate_assignment(held(), an_assignment(a_task(1), a_task(2)), [parts])
@@ -112,7 +112,7 @@ def test_the_first_assignment_is_taken_with_its_parts() -> None:
         (an_assignment(a_task(1, revision=2)), RejectionKind.SPEC_MISSING),
     ],
 )
-def test_what_is_refused_says_why(assignment: Assignment, kind: RejectionKind) -> None:
+def test_a_refused_assignment_has_a_reason(assignment: Assignment, kind: RejectionKind) -> None:
     """A refusal names the reason; the assignment that stands is not touched."""
     answer = validate_assignment(held(assigned_tasks()), assignment, [])
     assert isinstance(answer, RejectedAssignment)
@@ -129,12 +129,12 @@ def test_what_is_refused_says_why(assignment: Assignment, kind: RejectionKind) -
         an_assignment(a_task(1), epoch=Epoch(2, 5), mod_revision=7),
     ],
 )
-def test_the_same_again_and_all_that_is_newer_is_taken(newer: Assignment) -> None:
+def test_repeated_and_newer_assignments_are_accepted(newer: Assignment) -> None:
     """A new stream repeats what stands; after a restore, revisions begin lower."""
     assert isinstance(validate_assignment(held(assigned_tasks()), newer, []), AssignedTasks)
 
 
-def test_specs_come_from_the_stream_and_from_the_share_before() -> None:
+def test_specs_come_from_the_stream_or_the_previous_assignment() -> None:
     """The leader sends a revision once a stream; the node keeps it as long as a task needs it."""
     bare = an_assignment(a_task(1), mod_revision=101, specs=())
     assert isinstance(validate_assignment(held(), bare, []), RejectedAssignment)
@@ -147,7 +147,7 @@ def test_specs_come_from_the_stream_and_from_the_share_before() -> None:
     assert emptied.assignment.specs == ()
 
 
-def test_a_share_starts_keeps_stops_and_forgets() -> None:
+def test_an_assignment_starts_keeps_stops_and_forgets_tasks() -> None:
     """New tasks start, listed ones stay, unlisted ones end, ended ones are forgotten."""
     before = assigned_tasks(a_task(1), a_task(2), a_task(3), a_task(4))
     assigned = assigned_tasks(a_task(1), a_task(2, stop=True), a_task(5), a_task(6, stop=True))
@@ -165,7 +165,7 @@ def test_a_share_starts_keeps_stops_and_forgets() -> None:
     assert change.orphans == ()
 
 
-def test_an_empty_share_stops_everything() -> None:
+def test_an_empty_assignment_stops_everything() -> None:
     """Present and empty means stop; only an absent one means unknown."""
     change = diff_assignment(
         assigned_tasks(), assigned_tasks(a_task(1)), {task_id(1): a_state(1)}, ()
@@ -173,7 +173,7 @@ def test_an_empty_share_stops_everything() -> None:
     assert change.to_stop == (task_id(1),)
 
 
-def test_what_a_restore_lost_is_an_orphan_until_it_is_listed_again() -> None:
+def test_a_task_lost_by_a_restore_is_an_orphan_until_listed_again() -> None:
     """A task of an older generation that is not listed is kept, also by later shares."""
     known = {task_id(1): a_state(1), task_id(2): a_state(2)}
     restored = assigned_tasks(a_task(2), epoch=Epoch(2, 5), mod_revision=7)
@@ -186,7 +186,7 @@ def test_what_a_restore_lost_is_an_orphan_until_it_is_listed_again() -> None:
     assert diff_assignment(back, later, known, (task_id(1),)).to_keep == (task_id(1),)
 
 
-def test_what_a_node_without_a_share_runs_is_an_orphan() -> None:
+def test_tasks_of_a_node_without_an_assignment_are_orphans() -> None:
     """A node that lost its files does not stop what it cannot explain."""
     change = diff_assignment(assigned_tasks(), None, {task_id(1): a_state(1)}, ())
     assert change.orphans == (task_id(1),)
@@ -205,7 +205,7 @@ def test_what_a_node_without_a_share_runs_is_an_orphan() -> None:
         (DependencyCondition.COMPLETED, AttemptState.FAILED, Health.NONE, False),
     ],
 )
-def test_a_task_waits_for_what_it_depends_on_here(
+def test_a_task_waits_for_its_local_dependencies(
     condition: DependencyCondition, state: AttemptState, health: Health, is_met: bool
 ) -> None:
     """The condition is about the other service's tasks on this node."""
@@ -245,7 +245,7 @@ def test_an_optional_dependency_is_waited_for_until_it_ends(state) -> None:
     assert bool(reason) is (state is AttemptState.PULLING)
 
 
-def test_what_sleeps_is_not_waited_for() -> None:
+def test_a_sleeping_dependency_is_not_waited_for() -> None:
     """Whoever connects to it wakes it."""
     asleep = a_state(1, AttemptState.COMPLETED, next_attempt_unix_s=ASLEEP_UNTIL_UNIX_S)
     local = {ServiceKey("shop", "db"): [asleep]}

@@ -70,7 +70,7 @@ def test_a_container_is_named_after_its_attempt() -> None:
     assert format_container_name(other) != name
 
 
-def test_a_request_says_whose_it_is_and_who_it_runs_for() -> None:
+def test_a_request_has_the_tasks_identity_hostname_and_variables() -> None:
     """Variables, host name and identity follow from the task."""
     request = build_container_request(a_work(), ContainerNetwork("dray"), mounts=(), shared={})
     assert request.identity.attempt == 2
@@ -80,7 +80,7 @@ def test_a_request_says_whose_it_is_and_who_it_runs_for() -> None:
     assert environment["DRAY_FENCE"].endswith(task_id(3))
 
 
-def test_programs_of_swarm_know_a_container_by_its_labels() -> None:
+def test_a_container_has_swarm_compatible_labels() -> None:
     """A file's own label of the same name wins."""
     work = dataclasses.replace(a_work(), node_id="n7")
     labels = dict(
@@ -100,14 +100,14 @@ def test_programs_of_swarm_know_a_container_by_its_labels() -> None:
     assert own in request.spec.labels
 
 
-def test_who_has_the_machines_name_gets_none() -> None:
+def test_uts_host_sets_no_hostname() -> None:
     """Docker refuses a host name beside `uts: host`."""
     entry = an_entry(security=Security(uts_mode="host"))
     request = build_container_request(a_work(entry), ContainerNetwork("dray"), mounts=(), shared={})
     assert request.hostname == ""
 
 
-def test_who_mounts_dockers_socket_keeps_the_engines_host_name() -> None:
+def test_a_container_with_dockers_socket_keeps_the_default_hostname() -> None:
     """Dozzle and Portainer's agent ask for the container of that name."""
     mounts = (Mount(MountKind.BIND, "/var/run/docker.sock", "/var/run/docker.sock"),)
     for entry in (an_entry(mounts=mounts), an_entry(mounts=mounts, engine_socket=True)):
@@ -127,7 +127,7 @@ def test_the_next_attempt_has_the_anonymous_volumes_of_the_last() -> None:
     assert (second.spec.mounts, second.volumes_from) == (mounts[1:], "c1")
 
 
-def test_what_others_lend_is_named_by_their_container() -> None:
+def test_shared_namespaces_refer_to_the_owners_container() -> None:
     """Network stack, processes and IPC of another service's container on the node."""
     security = Security(pid_mode="service:db", ipc_mode="service:db")
     entry = an_entry(network_mode=NetworkMode.SERVICE, network_mode_target="db", security=security)
@@ -150,7 +150,7 @@ def test_only_the_clusters_networks_need_addresses(mode: NetworkMode, name: str)
     assert (network.name if network is not None else "") == name
 
 
-def test_files_are_those_that_the_leader_named() -> None:
+def test_a_config_or_secret_unknown_to_the_leader_refuses_the_attempt() -> None:
     """One that is not in the cluster refuses the attempt."""
     ref = ContentRef(ContentKind.CONFIG, "site", "shop_site", b"d" * 32)
     mount = FileMount("site", "/etc/site")
@@ -252,7 +252,7 @@ def test_a_running_task_is_published_with_all_that_others_need() -> None:
     assert known["10.192.0.2"].has_servers
 
 
-def test_a_container_on_the_machines_stack_is_reached_at_the_node() -> None:
+def test_a_host_network_container_is_published_at_the_node_address() -> None:
     """It has no address of its own."""
     entry = an_entry(network_mode=NetworkMode.HOST)
     task = a_task(1)
@@ -348,7 +348,7 @@ def test_docker_is_asked_for_the_gpus_that_placement_chose(
     assert build_device_requests(devices, gpu_ids) == wanted
 
 
-def test_only_what_this_cluster_made_for_the_project_is_removed() -> None:
+def test_only_the_projects_own_volumes_are_removed() -> None:
     """By labels; a volume of the same name that somebody else made is kept."""
 
     def a_volume(name: str, cluster: str, project: str) -> Volume:

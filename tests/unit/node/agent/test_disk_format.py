@@ -56,7 +56,7 @@ def config() -> NodeConfig:
     )
 
 
-def test_what_is_written_is_read() -> None:
+def test_config_assignment_and_tasks_round_trip() -> None:
     """Configuration, assignment and tasks come back as they were."""
     assert unpack_config(pack_config(config())) == config()
     assignment = Assignment(
@@ -96,7 +96,7 @@ def test_what_is_written_is_read() -> None:
         b'{"format":1,"node_id":1,"life":"x","cluster_id":null,"epoch":null}',
     ],
 )
-def test_what_is_not_understood_is_refused_with_the_next_step(data: bytes) -> None:
+def test_a_damaged_or_newer_file_is_refused_with_a_hint(data: bytes) -> None:
     """A broken file, or a newer version's, is never guessed at."""
     for unpack in (unpack_identity, unpack_config, unpack_assignment, unpack_tasks):
         with pytest.raises(FailedPrecondition) as caught:
@@ -104,7 +104,7 @@ def test_what_is_not_understood_is_refused_with_the_next_step(data: bytes) -> No
         assert caught.value.hint
 
 
-def test_a_file_is_replaced_as_a_whole_and_kept_from_others(tmp_path: Path) -> None:
+def test_a_file_is_replaced_atomically_and_kept_private(tmp_path: Path) -> None:
     """What a killed writer left beside it does not matter."""
     path = tmp_path / "keys"
     assert read_file(path) is None
@@ -138,7 +138,7 @@ def test_the_largest_assignment_is_read_again(tmp_path: Path) -> None:
     assert disk.read_assignment() == AssignedTasks(assignment, {})
 
 
-def test_each_start_is_a_new_life_of_the_same_node(tmp_path: Path) -> None:
+def test_each_start_keeps_the_node_id_and_raises_the_boot_number(tmp_path: Path) -> None:
     """The life grows also when the clock was set back, and nobody else may use the folder."""
     first = DataDirectory(tmp_path / "node")
     identity = first.open(lambda: id_text(b"x" * 16), 1_000.5)
@@ -154,7 +154,7 @@ def test_each_start_is_a_new_life_of_the_same_node(tmp_path: Path) -> None:
     assert (again.cluster_id, again.epoch) == (CLUSTER, Epoch(1, 9))
 
 
-def test_the_disk_keeps_what_it_is_told(tmp_path: Path) -> None:
+def test_stored_state_is_absent_until_written_then_read_back(tmp_path: Path) -> None:
     """Nothing is there before it is written."""
     disk = DataDirectory(tmp_path)
     network = NetworkConfig(
@@ -169,7 +169,7 @@ def test_the_disk_keeps_what_it_is_told(tmp_path: Path) -> None:
     assert disk.read_network() == network
 
 
-def test_a_broken_identity_is_that_of_the_configuration(tmp_path: Path) -> None:
+def test_a_damaged_identity_is_recovered_from_the_configuration(tmp_path: Path) -> None:
     """A new one would make the machine another node; without a configuration nobody can tell."""
     disk = DataDirectory(tmp_path)
     disk.open(lambda: "another", 1.0)

@@ -1,4 +1,4 @@
-"""A machine gives containers the socket that is served on it."""
+"""A node gives containers the cluster's Docker socket if it serves one."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def served(tmp_path: Path) -> Iterator[DockerSockets]:
         yield DockerSockets(tmp_path / "engine", tmp_path)
 
 
-def test_who_may_use_the_engine_may_use_the_cluster(served: DockerSockets) -> None:
+def test_the_cluster_socket_has_the_engine_sockets_group(served: DockerSockets) -> None:
     """Programs that are not root have the group of the engine's socket."""
     served.engine_socket.chmod(0o660)
     (mount,) = served.rewrite_mounts(SPEC, SPEC.mounts) or ()
@@ -45,21 +45,21 @@ def test_who_may_use_the_engine_may_use_the_cluster(served: DockerSockets) -> No
     assert Path(mount.source).stat().st_mode == served.engine_socket.stat().st_mode
 
 
-def test_an_engine_that_ends_is_waited_for(served: DockerSockets) -> None:
+def test_a_stopping_engine_is_waited_for(served: DockerSockets) -> None:
     """Dockerd removes its socket before it ends containers, which are to start again."""
     served.engine_socket.unlink()
     with pytest.raises(Unavailable):
         served.rewrite_mounts(SPEC, SPEC.mounts)
 
 
-def test_without_it_the_engines_stays(served: DockerSockets) -> None:
+def test_without_a_cluster_socket_the_engine_socket_is_mounted(served: DockerSockets) -> None:
     """Half of it is no service: somebody has typed `dray docker-api`."""
     (served.api_socket_directory / QUESTIONS).unlink()
     assert served.rewrite_mounts(SPEC, SPEC.mounts) is None
     assert served.rewrite_mounts(a_container(), ()) == ()
 
 
-async def test_a_tenants_task_never_gets_the_engines(tmp_path: Path, monkeypatch) -> None:
+async def test_a_tenants_task_never_gets_the_engine_socket(tmp_path: Path, monkeypatch) -> None:
     """It waits on a node that does not serve the cluster's API."""
     sockets = DockerSockets(tmp_path / "engine", tmp_path)
     monkeypatch.setattr(

@@ -9,7 +9,7 @@ from dray.model import Fault, FaultKind
 from dray.node.system.faults import MESSAGE_CHARS_MAX, FaultRegistry
 
 
-def test_several_of_one_kind_are_one_with_all_sentences() -> None:
+def test_faults_of_one_kind_merge_their_messages() -> None:
     """Two services whose ports are taken: both are told, as old as the older one."""
     faults = FaultRegistry(ManualClock(), structlog.get_logger())
     broken = FaultKind.NETWORK_BROKEN

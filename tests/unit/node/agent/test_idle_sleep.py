@@ -111,7 +111,7 @@ class World:
         assert is_restarting_soon(self.state), "peers no longer lead to it"
 
 
-async def test_it_sleeps_and_wakes() -> None:
+async def test_an_idle_container_sleeps_and_a_connection_wakes_it() -> None:
     """Packets are dropped until the next attempt runs; then the connection holder takes over."""
     world = World()
     async with world.watching():
@@ -138,7 +138,7 @@ async def test_it_sleeps_and_wakes() -> None:
         assert world.network.watched == {ADDRESS: False}
 
 
-async def test_whoever_comes_while_it_falls_asleep_wakes_it() -> None:
+async def test_a_connection_during_the_idle_stop_wakes_the_container() -> None:
     """Their first packets were dropped, and they try again."""
     world = World()
     async with world.watching():

@@ -34,7 +34,7 @@ def test_old_logs_expire_except_the_last_of_each_job() -> None:
     assert select_expired([*web, *runs], LogRetention(10), 100) == {web[0], runs[0]}
 
 
-def test_the_largest_service_of_the_largest_project_gives_way() -> None:
+def test_logs_of_the_largest_service_of_the_largest_project_are_evicted_first() -> None:
     """Neither many services nor one noisy service displace older, smaller logs."""
     quiet = [a_log("bank/api", 1, 30), a_log("shop/db", 2, 5)]
     noisy = [a_log(f"shop/web{n % 3}", n, 10) for n in range(10, 16)]

@@ -136,7 +136,7 @@ async def test_lines_of_several_tasks_come_in_the_order_of_time(rig: Talking) ->
             assert await lines.get() is None
 
 
-async def test_following_goes_on_over_a_restart_and_a_replacement(rig: Talking) -> None:
+async def test_following_continues_across_a_restart_and_a_replacement(rig: Talking) -> None:
     """No line is lost and none comes twice, of the next attempt and of the next task as well."""
     async with rig.daemon():
         entry = an_entry(restart=RestartPolicy(delay_s=0.0))
@@ -224,7 +224,7 @@ async def test_parts_of_a_long_line_are_not_lost_between_reading_and_following(
 
 @pytest.mark.parametrize("follow", [False, True])
 @pytest.mark.parametrize("tail", [None, 0, 1])
-async def test_a_query_goes_on_where_an_earlier_stream_came_to(
+async def test_a_query_resumes_where_an_earlier_stream_stopped(
     rig: Talking, tail: int | None, follow: bool
 ) -> None:
     """Of what was read nothing comes again, wherever it broke off, and the rest is whole."""
@@ -249,7 +249,7 @@ async def test_a_query_goes_on_where_an_earlier_stream_came_to(
                 assert queue.empty() if follow else await queue.get() is None
 
 
-def test_positions_go_on_from_those_of_earlier_streams() -> None:
+def test_log_positions_accumulate_across_streams() -> None:
     """Lines of the same time are counted on; of each task the two newest attempts are kept."""
     came_to = LogPositions([LogPosition(a_task(1).task_id, 1, 10, 2)])
     came_to.note([LogLine(a_task(1).task_id, None, 1, 10)])
@@ -263,7 +263,7 @@ def test_positions_go_on_from_those_of_earlier_streams() -> None:
     assert came_to.rest_of(LogQuery("shop", tail=0, since_unix_s=3.0), 7.0).since_unix_s == 7.0
 
 
-async def test_what_a_job_wrote_stays_when_its_container_is_gone(rig: Talking) -> None:
+async def test_job_output_outlives_its_container(rig: Talking) -> None:
     """A query of the job or of its run reads it, and resumes in it."""
     run = "backup-run-7"
     async with rig.daemon():

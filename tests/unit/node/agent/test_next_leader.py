@@ -1,4 +1,4 @@
-"""A node whose leader's host is silent: whom it asks, and when it leaves."""
+"""A node looks for a new leader when its leader's host stops responding."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Peers(NullDiscovery):
         return await self.changed.wait(after)
 
 
-async def test_the_others_are_asked_once_the_leader_is_silent() -> None:
+async def test_other_schedulers_are_asked_once_the_leader_is_silent() -> None:
     """The stream is left when one of them names another leader, not before."""
     peers, clock = Peers(3), ManualClock()
     asked: list[HostPort] = []
@@ -87,7 +87,7 @@ async def test_the_others_are_asked_once_the_leader_is_silent() -> None:
     assert await looking == OTHER
 
 
-async def test_a_leader_that_was_silent_before_is_nobodys_proof() -> None:
+async def test_a_leader_that_was_already_silent_is_not_suspected() -> None:
     """Its gossip may be blocked, as that of every scheduler: each would be deposed in turn."""
     peers, clock = Peers(1), ManualClock()
     asked: list[HostPort] = []
@@ -118,7 +118,7 @@ async def test_a_leader_that_was_silent_before_is_nobodys_proof() -> None:
         (None, ReachKind.REFUSED, False),
     ],
 )
-def test_own_probes_count_before_what_others_say(
+def test_own_probes_override_gossip(
     found: ReachKind | None, heard: ReachKind | None, silent: bool
 ) -> None:
     """A machine whose daemon alone is gone may still run the leader."""
@@ -130,7 +130,7 @@ def test_own_probes_count_before_what_others_say(
     assert is_host_unresponsive(peers, LEADER.host) is (silent and found is None)
 
 
-def test_who_has_answered_since_is_not_silent() -> None:
+def test_a_host_that_has_since_responded_is_not_silent() -> None:
     """This node's own finding is as old as its last probe of that machine."""
     peers = Peers(1)
     assert is_host_unresponsive(peers, LEADER.host)

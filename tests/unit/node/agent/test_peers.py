@@ -48,7 +48,7 @@ def heard(store: FactStore, node: NodeId, state: MemberState = MemberState.ALIVE
     store.put_member(Member(node, "n", "10.0.0.2", 7401, 1, 0, state))
 
 
-def test_peers_of_an_earlier_life_stay_until_gossip_tells_of_them() -> None:
+def test_stored_peers_stay_until_gossip_reports_them() -> None:
     """Neither silence nor a member of which nothing else is known removes a peer."""
     store = FactStore()
     heard(store, OWN)

@@ -58,7 +58,7 @@ def filled(
     return found
 
 
-def test_only_the_node_knows_what_to_fill_in() -> None:
+def test_placeholders_expand_to_node_task_and_service_values() -> None:
     """Its name and id, its processor as Swarm names it, the task, the service's labels."""
     text = (
         "{{.Node.Hostname}} {{.Node.ID}} {{.Node.Platform.Architecture}} {{.Task.ID}} "
@@ -90,7 +90,7 @@ def test_a_volume_is_made_under_the_name_that_the_task_gives_it(
     assert plan.required_names == (() if is_made else ("data-3",))
 
 
-def test_text_of_an_older_release_stays_as_it_is() -> None:
+def test_specs_of_an_older_release_are_not_expanded() -> None:
     """What a cluster has stored before placeholders were filled in has no mark."""
     entry = an_entry(hostname="{{.Task.Slot}}", environment=(EnvVar("A", "{{.Foo}}"),))
     assert filled(entry).spec_entry is entry

@@ -12,7 +12,7 @@ from dray.node.features.containers.feature import connect_to_container_port
 from dray.node.runtime.interface import Container, ContainerState
 
 
-async def test_a_program_on_the_loopback_address_answers() -> None:
+async def test_port_forwarding_reaches_a_loopback_listener() -> None:
     """Also where the network cannot be entered: then by the container's address."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -29,7 +29,7 @@ async def test_a_program_on_the_loopback_address_answers() -> None:
         assert await reader.read() == b"WORD"
 
 
-async def test_nothing_listens() -> None:
+async def test_forwarding_to_a_closed_port_names_the_port() -> None:
     """The message names the port and what is wrong."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))  # and does not listen

@@ -20,7 +20,9 @@ from dray.node.runtime.interface import Refused, RegistryCredentials
         ({"registrytoken": "t"}, RegistryCredentials("", "", "", "t")),
     ],
 )
-def test_an_entry_is_read(entry: dict[str, str], expected: RegistryCredentials) -> None:
+def test_an_auth_entry_is_parsed_and_its_secret_hidden(
+    entry: dict[str, str], expected: RegistryCredentials
+) -> None:
     """`az acr login` leaves a name without a password, and a token."""
     found = parse_credentials(json.dumps(entry).encode(), "registry.example")
     assert found == expected
@@ -28,7 +30,7 @@ def test_an_entry_is_read(entry: dict[str, str], expected: RegistryCredentials) 
 
 
 @pytest.mark.parametrize("content", [b"{", b"{}", b"[]", b'{"auth": "%"}'])
-def test_what_is_no_entry_is_refused(content: bytes) -> None:
+def test_a_malformed_auth_entry_is_refused(content: bytes) -> None:
     """The message names the registry."""
     found = parse_credentials(content, "registry.example")
     assert isinstance(found, Refused)

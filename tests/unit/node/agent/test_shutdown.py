@@ -36,7 +36,9 @@ def entry_of(state: TaskState) -> TaskSpecEntry:
     ],
     ids=["who needs others", "still ending", "then those", "last", "unrelated", "no container"],
 )
-def test_who_ends_next(states: dict[str, AttemptState], ready: set[str]) -> None:
+def test_a_container_stops_after_its_local_dependents(
+    states: dict[str, AttemptState], ready: set[str]
+) -> None:
     """A container ends when nothing on the machine that may run depends on it."""
     tasks = [a_task(number, service) for number, service in enumerate(states, start=1)]
     known = {
@@ -76,7 +78,9 @@ class Engine:
     ],
     ids=["dependents first", "a circle"],
 )
-async def test_containers_end_without_an_agent(needs: dict[str, str], said: list[str]) -> None:
+async def test_containers_stop_in_order_without_an_agent(
+    needs: dict[str, str], said: list[str]
+) -> None:
     """In the same order; those that do not run, or are of no task, are left alone."""
 
     def entry_of(state: TaskState) -> TaskSpecEntry:

@@ -1,4 +1,4 @@
-"""A singleton runs only while the leader grants it, and its guard always knows until when."""
+"""A singleton runs only under the leader's lease, and its guard knows the expiry."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ async def granted(rig: Rig) -> GrantRequest:
     return request
 
 
-async def test_it_starts_when_it_is_granted(rig: Rig, guard: SeenGuard) -> None:
+async def test_a_singleton_starts_only_with_a_lease(rig: Rig, guard: SeenGuard) -> None:
     """Not before; the guard knows its container, and its slot is free when it has ended."""
     async with rig.daemon():
         await rig.assign(a_task(), entries=(ONE,))
@@ -129,7 +129,7 @@ async def test_a_daemon_that_exits_leaves_a_fresh_lease(rig, guard, monkeypatch,
         assert (guard.told[0].expires_at_s >= exit_s + GRANT_S) is has_leader
 
 
-async def test_what_the_guard_has_ended_starts_again(
+async def test_a_singleton_stopped_by_its_guard_restarts_with_a_new_lease(
     rig: Rig, guard: SeenGuard, engine: FakeEngine
 ) -> None:
     """Whatever its restart policy: it did not end by itself. It waits for a new grant."""
@@ -150,7 +150,9 @@ async def test_what_the_guard_has_ended_starts_again(
         assert "its singleton lease expired" in describe_interruption(report)
 
 
-async def test_what_outlived_its_grant_and_its_guard_ends(rig: Rig, guard: SeenGuard) -> None:
+async def test_a_singleton_that_outlived_its_lease_and_guard_is_stopped(
+    rig: Rig, guard: SeenGuard
+) -> None:
     """The guard's process takes no notice of what was over long ago: it is told that it is now."""
     async with rig.daemon():
         await rig.assign(a_task(), entries=(ONE,))
@@ -166,7 +168,7 @@ async def test_what_outlived_its_grant_and_its_guard_ends(rig: Rig, guard: SeenG
         assert begun_s <= known.expires_at_s <= time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-def test_processes_may_have_any_name() -> None:
+def test_non_utf8_process_names_are_tolerated() -> None:
     """Also one that is no text, as a long name that the kernel has cut off."""
     name = Path("/proc/self/comm")
     before = name.read_bytes()
@@ -177,7 +179,7 @@ def test_processes_may_have_any_name() -> None:
         name.write_bytes(before)
 
 
-def test_a_grant_counts_from_its_request() -> None:
+def test_a_lease_counts_from_its_request() -> None:
     """A late reply makes it no longer, an unknown one changes nothing, a refusal takes nothing."""
     grants = LeaseTable()
     grants.add_claim(task_id(1), SLOT)
@@ -191,7 +193,7 @@ def test_a_grant_counts_from_its_request() -> None:
     assert (claim.expires_at_s, claim.other_lease_expires_at_s) == (101.0 + GRANT_S, 107.0)
 
 
-def test_a_container_is_told_once_and_killed_in_time() -> None:
+def test_a_container_is_signalled_once_and_killed_in_time() -> None:
     """It gets its own stop signal first; a new grant in between starts that over."""
     told: set[str] = set()
 
@@ -207,7 +209,7 @@ def test_a_container_is_told_once_and_killed_in_time() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "\0\0", "[]", '{"boot_id": "another", "tasks": []}'])
-def test_what_an_earlier_boot_left_counts_for_nothing(text: str, tmp_path: Path) -> None:
+def test_guard_state_of_an_earlier_boot_is_ignored(text: str, tmp_path: Path) -> None:
     """After a power cut it may be anything; no container of it runs."""
     (tmp_path / DEADLINES_FILE_NAME).write_text(text)
     assert Guard(tmp_path).read() == ()

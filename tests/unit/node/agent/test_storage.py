@@ -44,7 +44,7 @@ OURS = (("dray.project", "shop"),)
         ),
     ],
 )
-async def test_data_of_others_stays(
+async def test_foreign_and_shared_volumes_are_not_replaced(
     there: VolumeRequest, made: VolumeSpec | None, why: str
 ) -> None:
     """Another project's, a person's, and what all nodes share: that would be copied to itself."""
@@ -86,7 +86,7 @@ def test_a_volume_has_readers_or_one_writer() -> None:
         pass
 
 
-def test_owners_are_those_that_containers_see() -> None:
+def test_file_owners_follow_user_namespace_remapping() -> None:
     """With `userns-remap` the engine's directory is named after root's user and group."""
     assert parse_userns_offset("/var/lib/docker/231072.231073/volumes/data/_data") == (
         231072,

@@ -106,7 +106,7 @@ def run(
     return state
 
 
-def test_a_task_runs_from_its_acceptance_to_running() -> None:
+def test_a_task_steps_from_accepted_to_running() -> None:
     """Each step leads to the next command, and what was learnt on the way is kept."""
     state, seen = a_state(), []
     for event in (
@@ -145,9 +145,7 @@ def test_a_task_runs_from_its_acceptance_to_running() -> None:
         (S.STOPPED, S.STOPPED),
     ],
 )
-def test_a_task_that_is_told_to_end_ends_from_everywhere(
-    state: AttemptState, to: AttemptState
-) -> None:
+def test_a_task_can_be_stopped_from_every_state(state: AttemptState, to: AttemptState) -> None:
     """No container yet: it is over at once. One that may run is ended first. No other attempt."""
     due = {"next_attempt_unix_s": NOW.unix_s + 5} if state is S.FAILED else {}
     after = run(a_state(state, **due), DesiredStateChanged(False))
@@ -172,7 +170,9 @@ def test_a_task_that_is_told_to_end_ends_from_everywhere(
         (ContainerGone(is_reboot=True), S.FAILED, "node was rebooted"),
     ],
 )
-def test_every_end_has_a_state_and_a_reason(event: TaskEvent, to: AttemptState, words: str) -> None:
+def test_every_exit_has_a_state_and_a_reason(
+    event: TaskEvent, to: AttemptState, words: str
+) -> None:
     """Users read why a container ended; a new attempt is due after the policy's pause."""
     after = run(a_state(S.RUNNING), event)
     assert after.state is to
@@ -191,7 +191,7 @@ def test_an_image_that_does_not_exist_rejects_the_attempt_with_the_reason() -> N
     assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_finished
 
 
-def test_a_registry_that_is_away_is_tried_again_before_the_attempt_ends() -> None:
+def test_an_unreachable_registry_is_retried_before_the_attempt_fails() -> None:
     """The task stays in PULLING with the reason, with growing pauses, up to a limit."""
     state, waits = a_state(S.PULLING), []
     for _ in range(PULL_TRIES_MAX - 1):
@@ -202,7 +202,7 @@ def test_a_registry_that_is_away_is_tried_again_before_the_attempt_ends() -> Non
     assert run(state, NO_REGISTRY).state is S.REJECTED
 
 
-def test_docker_away_ends_nothing_and_costs_no_start_time() -> None:
+def test_an_engine_outage_fails_nothing_and_resets_the_start_deadline() -> None:
     """The step is made again, and the start deadline begins again."""
     for at in (S.PULLING, S.CREATING, S.STARTING, S.RUNNING, S.STOPPING):
         after = run(a_state(at), AWAY)
@@ -251,7 +251,7 @@ def test_a_failed_start_hook_and_bad_health_end_the_container() -> None:
     ],
     ids=["while it runs", "while its start hooks ran"],
 )
-def test_bad_health_is_told_in_the_words_of_the_check(
+def test_an_unhealthy_tasks_reason_is_its_check_output(
     state: AttemptState, event: TaskEvent
 ) -> None:
     """Until the attempt has ended, and after."""
@@ -260,7 +260,7 @@ def test_bad_health_is_told_in_the_words_of_the_check(
     assert run(stopping, ContainerStopped()).reason == stopping.reason
 
 
-def test_who_is_not_restarted_may_get_well() -> None:
+def test_an_unhealthy_service_without_restarts_keeps_running() -> None:
     """As with `docker compose`: bad health ends no service for good. A job is ended."""
     ill = run(a_state(S.RUNNING), HealthObserved(Health.UNHEALTHY, "exit code 1"), rules=NEVER)
     assert (ill.state, ill.health) == (S.RUNNING, Health.UNHEALTHY)
@@ -285,19 +285,21 @@ def test_who_is_not_restarted_may_get_well() -> None:
     ],
     ids=["reboot", "gone with it", "shutdown", "slow engine", "no registry"],
 )
-def test_what_passes_ends_no_service(state: AttemptState, events: tuple[TaskEvent, ...]) -> None:
+def test_transient_failures_do_not_end_a_service_without_restarts(
+    state: AttemptState, events: tuple[TaskEvent, ...]
+) -> None:
     """Without a restart a service is done when its container ends, not when its machine does."""
     assert run(a_state(state), *events, rules=NEVER).next_attempt_unix_s
     job = RestartRules(NEVER.restart, is_job=True)
     assert run(a_state(state), *events, rules=job).is_finished
 
 
-def test_what_cannot_run_is_given_up_without_a_restart() -> None:
+def test_a_permanent_failure_is_final_without_a_restart_policy() -> None:
     """An image that does not exist will not exist in a minute: whoever asked for it is told."""
     assert run(a_state(S.PULLING), NO_IMAGE, rules=NEVER).is_finished
 
 
-def test_an_end_that_is_told_late_delays_no_restart() -> None:
+def test_a_late_exit_report_does_not_delay_the_restart() -> None:
     """The pause counts from the end."""
     limited = RestartRules(RestartPolicy(delay_s=5.0, attempts_max=3))
     ended = run(a_state(S.RUNNING), ContainerExited(1, report_delay_s=2.0), rules=limited)
@@ -305,7 +307,7 @@ def test_an_end_that_is_told_late_delays_no_restart() -> None:
     assert ended.next_attempt_unix_s == NOW.unix_s + 3.0
 
 
-def test_health_is_told_and_changes_no_state() -> None:
+def test_a_health_change_is_published_without_a_state_change() -> None:
     """A check that succeeds is news for discovery only."""
     after = run(a_state(S.RUNNING), HealthObserved(Health.HEALTHY))
     assert (after.state, after.health) == (S.RUNNING, Health.HEALTHY)
@@ -325,7 +327,7 @@ def pauses_of(policy: RestartPolicy, ran_s: tuple[float, ...]) -> list[float]:
     return pauses
 
 
-def test_who_ran_well_restarts_at_once_and_a_crash_loop_is_slowed_down() -> None:
+def test_a_stable_task_restarts_at_once_and_a_crash_loop_backs_off() -> None:
     """Up to the pause of the file, 5 s by default; a container that ran on begins again."""
     loop = (3600.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0)
     grown = [0.0, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 5.0, 5.0]
@@ -334,12 +336,12 @@ def test_who_ran_well_restarts_at_once_and_a_crash_loop_is_slowed_down() -> None
     assert pauses_of(RestartPolicy(delay_s=0.0), loop) == grown
 
 
-def test_a_window_says_when_a_container_has_run_well() -> None:
+def test_the_restart_window_defines_a_stable_run() -> None:
     """A minute is not enough for who asks for two."""
     assert pauses_of(RestartPolicy(window_s=120.0), (60.0, 60.0, 130.0)) == [0.1, 0.2, 0.0]
 
 
-def test_a_limited_number_of_attempts_lasts_as_long_as_the_file_says() -> None:
+def test_limited_attempts_keep_the_configured_delay() -> None:
     """What the service waits for may need a while; so may a registry."""
     limited = RestartPolicy(attempts_max=9)
     assert pauses_of(limited, (3600.0, 1.0, 1.0, 1.0)) == [0.0, 5.0, 10.0, 20.0]
@@ -361,7 +363,7 @@ def test_a_limited_number_of_attempts_lasts_as_long_as_the_file_says() -> None:
         (RestartRules(RestartPolicy(attempts_max=0)), ContainerExited(1), False),
     ],
 )
-def test_the_restart_policy_decides(
+def test_the_restart_policy_decides_on_another_attempt(
     rules: RestartRules, event: TaskEvent, is_restarted: bool
 ) -> None:
     """Condition, kind of service and limit say whether another attempt follows."""
@@ -370,20 +372,20 @@ def test_the_restart_policy_decides(
     assert after.is_finished is not is_restarted
 
 
-def test_a_limit_beyond_what_is_remembered_is_a_limit() -> None:
+def test_an_attempt_limit_above_the_history_size_is_enforced() -> None:
     """A container that always crashes is given up in the end, however often it may be restarted."""
     rules = RestartRules(RestartPolicy(delay_s=0.0, attempts_max=1_000))
     ends = tuple(NOW.unix_s - 1 - number for number in range(EXIT_HISTORY_MAX))
     assert run(a_state(S.RUNNING, ends_unix_s=ends), ContainerExited(1), rules=rules).is_finished
 
 
-def test_who_is_ill_once_its_start_hooks_are_through_is_ended() -> None:
+def test_a_task_that_is_unhealthy_after_its_start_hooks_is_stopped() -> None:
     """Its health does not change any more, so nothing else would end it."""
     state = run(a_state(S.STARTING), ContainerStarted(NOW.unix_s, Health.UNHEALTHY))
     assert (state.state, state.stop_cause) == (S.STOPPING, StopCause.UNHEALTHY)
 
 
-def test_a_limit_counts_only_what_ended_within_its_window() -> None:
+def test_the_attempt_limit_counts_only_exits_within_its_window() -> None:
     """Old failures are forgotten; the reason says which limit was reached."""
     rules = RestartRules(RestartPolicy(delay_s=0.0, attempts_max=2, window_s=60.0))
     recent = a_state(S.RUNNING, ends_unix_s=(NOW.unix_s - 20, NOW.unix_s - 10))
@@ -396,7 +398,7 @@ def test_a_limit_counts_only_what_ended_within_its_window() -> None:
 
 @pytest.mark.parametrize("at", list(AttemptState))
 @pytest.mark.parametrize("event", EVENTS, ids=range(len(EVENTS)))
-def test_no_event_sends_any_state_back(at: AttemptState, event: TaskEvent) -> None:
+def test_no_event_moves_a_task_state_backwards(at: AttemptState, event: TaskEvent) -> None:
     """(attempt, state) only grows, an ended attempt stays ended, and there is always a command."""
     before = a_state(at)
     after = run(before, event)

@@ -165,7 +165,7 @@ async def test_a_replica_that_never_recovers_gives_up_its_turn(health, turn_s):
 
 
 @pytest.mark.parametrize("is_dead", [True, False], ids=["dead node", "malformed fact"])
-async def test_a_ticket_that_cannot_be_given_back_does_not_count(is_dead):
+async def test_a_dead_or_unreadable_restart_ticket_is_ignored(is_dead):
     """Its node is dead, or it cannot be read."""
     cluster = Cluster([1], [2])
     cluster.report(Health.UNHEALTHY)

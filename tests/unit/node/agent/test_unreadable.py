@@ -52,9 +52,7 @@ def _copied(rig: FakeRig, name: str, **identity: Any) -> FakeContainer:
     ],
     ids=["task id", "attempt", "slot", "of an old attempt", "copy"],
 )
-async def test_a_container_that_is_not_clear_is_left_alone(
-    rig: FakeRig, identity: dict[str, Any]
-) -> None:
+async def test_an_ambiguous_container_is_left_alone(rig: FakeRig, identity: dict[str, Any]) -> None:
     """Somebody ran an image that was made of a task: it has the task's labels."""
     async with rig.daemon():
         await rig.assign(a_task(1))
@@ -83,7 +81,7 @@ async def test_a_container_that_is_not_clear_is_left_alone(
     assert "debug" in told
 
 
-async def test_a_container_without_whole_labels_is_told(
+async def test_a_container_with_incomplete_labels_is_reported(
     rig: FakeRig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Half written, or of another release of dray."""
@@ -110,7 +108,7 @@ async def test_a_container_without_whole_labels_is_told(
 
 @pytest.mark.parametrize("name", ["tasks.json", "assignment.json"])
 @pytest.mark.parametrize("content", [b"", b'{"format":', b'{"format":99}'])
-async def test_a_file_that_is_not_clear_is_set_aside(
+async def test_an_unreadable_state_file_is_set_aside(
     rig: FakeRig, name: str, content: bytes
 ) -> None:
     """After a power cut, or a way back from a newer version: what runs runs on."""
@@ -129,7 +127,7 @@ async def test_a_file_that_is_not_clear_is_set_aside(
     assert name in told
 
 
-async def test_what_a_machine_cannot_carry_out_is_told(rig: FakeRig) -> None:
+async def test_settings_that_the_host_cannot_apply_are_reported(rig: FakeRig) -> None:
     """The container runs without it, and its task says so, also to the next daemon."""
     rig.engine.drops = ("mem_swappiness", "cpuset")
     async with rig.daemon():

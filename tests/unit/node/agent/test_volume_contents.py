@@ -44,7 +44,7 @@ def test_only_regular_files_are_data(tmp_path) -> None:
     assert has_files(str(tmp_path))
 
 
-def test_what_cannot_be_checked_is_data(tmp_path) -> None:
+def test_an_uncheckable_directory_counts_as_data(tmp_path) -> None:
     """A directory that cannot be read, or a tree that is too large."""
     assert has_files(str(tmp_path / "missing"))
     for number in range(ENTRIES_MAX + 1):

@@ -47,7 +47,7 @@ def build_body(**changes):
 
 
 @pytest.mark.parametrize("mode", NetworkMode)
-def test_it_has_no_network_devices_or_privileges(mode: NetworkMode) -> None:
+def test_a_trial_has_no_network_devices_or_privileges(mode: NetworkMode) -> None:
     """Whatever the service has."""
     security = Security(
         privileged=True,
@@ -85,7 +85,7 @@ def test_it_has_no_network_devices_or_privileges(mode: NetworkMode) -> None:
     }
 
 
-def test_it_keeps_the_program_but_not_the_labels() -> None:
+def test_a_trial_keeps_the_program_but_not_the_labels() -> None:
     """Neither a proxy nor the agent recognizes it."""
     body = build_body(
         user="70",
@@ -109,7 +109,7 @@ def test_it_keeps_the_program_but_not_the_labels() -> None:
         ({"network_mode": NetworkMode.HOST}, "host1"),
     ],
 )
-def test_its_host_name_is_the_task_s_and_resolves(changes, hostname: str) -> None:
+def test_a_trial_has_the_tasks_hostname_and_resolves_it(changes, hostname: str) -> None:
     """RabbitMQ finds its data by it."""
     body = build_body(**changes)
     assert body["Hostname"] == hostname

@@ -1,4 +1,4 @@
-"""New connections show what the files hold now, and a pair of them always matches."""
+"""Certificate files are reloaded when they change, and certificate and key always match."""
 
 import os
 
@@ -59,7 +59,7 @@ def test_a_changed_file_is_read_again(files):
     assert "No such file" in certificate.load_error
 
 
-def test_files_that_are_broken_at_the_start(files):
+def test_broken_certificate_files_at_startup_are_an_error(files):
     """There is nothing to go on with."""
     with pytest.raises(FailedPrecondition):
         CertificateStore(files)
@@ -75,7 +75,7 @@ def test_a_renewed_certificate_is_read(files):
 
 
 @pytest.mark.parametrize("is_apart", [True, False], ids=["three files", "two files"])
-def test_a_power_cut_at_any_moment_leaves_a_pair(files, monkeypatch, is_apart):
+def test_a_power_cut_always_leaves_a_matching_certificate_and_key(files, monkeypatch, is_apart):
     """After each step that the disk sees, the old or the new certificate has its key."""
     old, new = issued(), issued()
     apart(files, old)

@@ -26,14 +26,14 @@ def refusal(own, *, clock_days=0.0, server=SERVER, is_accepted=False, is_issued=
     return diagnose_tls_failure(own, shown, NOW_S + clock_days * DAY_S, is_issued=is_issued)
 
 
-def test_nothing_is_wrong():
+def test_a_valid_certificate_and_clock_give_no_diagnosis():
     """Also while the clock is off by less than certificates bear."""
     assert refusal(GOOD, is_accepted=True) is None
     assert refusal(GOOD, is_accepted=True, clock_days=-1) is None
     assert refusal(GOOD, is_accepted=True, clock_days=30) is None
 
 
-def test_a_certificate_that_has_ended():
+def test_an_expired_certificate_is_diagnosed_with_its_fix():
     """The command that mends it names the scheduler that answered."""
     found = refusal(ENDED)
     assert found.problem.startswith("this node's certificate expired on 2023-11-04")
@@ -51,7 +51,7 @@ def test_a_certificate_that_has_ended():
     ],
     ids=["slow", "fast", "slow with an ended certificate", "its certificate looks ended"],
 )
-def test_a_clock_that_is_wrong(own, clock_days, is_accepted, said):
+def test_a_wrong_clock_is_diagnosed_first(own, clock_days, is_accepted, said):
     """It comes first: with a wrong clock joining again would fail, too."""
     found = refusal(own, clock_days=clock_days, is_accepted=is_accepted)
     assert found.is_clock_problem
@@ -59,14 +59,14 @@ def test_a_clock_that_is_wrong(own, clock_days, is_accepted, said):
     assert "timedatectl" in found.remedy
 
 
-def test_an_authority_that_is_another():
+def test_a_ca_mismatch_suggests_joining_again():
     """On either side."""
     for found in (refusal(GOOD), refusal(GOOD, server=None)):
         assert "dray join" in found.remedy
         assert not found.is_clock_problem
 
 
-def test_without_a_scheduler_the_certificate_alone_speaks():
+def test_without_a_scheduler_only_certificate_dates_are_checked():
     """It was not made in the future; and its end is its end."""
     assert diagnose_tls_failure(GOOD, None, NOW_S, is_issued=True) is None
     early = diagnose_tls_failure(GOOD, None, NOW_S - 20 * DAY_S, is_issued=True)
@@ -77,7 +77,7 @@ def test_without_a_scheduler_the_certificate_alone_speaks():
     assert "dray join ADDRESS" in late.remedy
 
 
-def test_certificates_of_ones_own():
+def test_user_supplied_certificates_get_no_join_hint():
     """There `dray join` gives none, and a scheduler's certificate may be old."""
     server = life(-300, 65)
     assert "tls_cert" in refusal(ENDED, server=server, is_issued=False).remedy

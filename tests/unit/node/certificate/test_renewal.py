@@ -127,7 +127,7 @@ def _node(tmp_path):
     return Node(tmp_path)
 
 
-async def test_it_renews_with_a_third_left(node):
+async def test_a_certificate_is_renewed_with_a_third_of_its_validity_left(node):
     """Not before; and then again, for as long as the node lives."""
     async with node.running():
         first = await node.certificate.read_async()
@@ -140,7 +140,7 @@ async def test_it_renews_with_a_third_left(node):
         assert node.said() == {}
 
 
-async def test_it_tries_again_and_says_when_the_end_is_near(node):
+async def test_failed_renewals_are_retried_and_near_expiry_is_reported(node):
     """A cluster that is away for weeks is asked about once an hour."""
     node.cluster.is_away = True
     async with node.running():
@@ -158,7 +158,7 @@ async def test_it_tries_again_and_says_when_the_end_is_near(node):
         assert node.said() == {}
 
 
-async def test_without_a_stream_it_finds_out_why(node):
+async def test_a_disconnected_node_diagnoses_expiry_or_clock_skew(node):
     """Its certificate ended while the machine was off; or its clock is wrong."""
     node.is_connected, node.cluster.is_away = False, True
     address = HostPort("192.0.2.1", 7400)
@@ -180,7 +180,7 @@ def life_now(clock):
     return read_validity(Cluster(clock).issue().cert)
 
 
-async def test_files_that_somebody_broke_are_said(node):
+async def test_damaged_certificate_files_are_reported(node):
     """The old certificate stays in use, and can still be renewed."""
     async with node.running():
         before = await node.certificate.read_async()
@@ -192,7 +192,7 @@ async def test_files_that_somebody_broke_are_said(node):
         assert node.said() == {}
 
 
-async def test_it_renews_soon_after_the_authorities_have_changed(node):
+async def test_a_certificate_is_renewed_soon_after_a_ca_change(node):
     """Within 4 minutes, and once: for another one that signs it connects again, too."""
     cluster = node.cluster
     async with node.running():

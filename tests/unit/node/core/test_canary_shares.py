@@ -44,7 +44,7 @@ def part_of_new(views: list[EndpointView]) -> float:
 
 @pytest.mark.parametrize("percent", [1, 5, 10, 25, 50, 75, 95, 99])
 @pytest.mark.parametrize(("before", "after"), [(1, 1), (3, 1), (3, 2), (10, 1), (40, 10), (900, 9)])
-def test_shares_hold(before: int, after: int, percent: int) -> None:
+def test_traffic_matches_the_canary_percentage(before: int, after: int, percent: int) -> None:
     """Within a twentieth of the smaller share, whatever the numbers of replicas."""
     views = [*old(before), *new(after, percent)]
     found = repeat_by_weight(select_endpoints(views).used)
@@ -52,7 +52,7 @@ def test_shares_hold(before: int, after: int, percent: int) -> None:
     assert part_of_new(views) == pytest.approx(percent, abs=0.051 * min(percent, 100 - percent))
 
 
-def test_all_or_nothing() -> None:
+def test_zero_or_full_canary_traffic_uses_one_revision() -> None:
     """Without traffic new tasks are a last resort; with all of it the old ones are not used."""
     assert select_endpoints([*old(2), *new(2, 0)]).used == tuple(old(2))
     assert select_endpoints([*old(2), *new(2, 100)]).used == tuple(new(2, 100))
@@ -60,12 +60,12 @@ def test_all_or_nothing() -> None:
     assert select_endpoints([*old(2), *new(2, 100, health=Health.UNHEALTHY)]).used == tuple(old(2))
 
 
-def test_the_lowest_share_holds_until_all_have_heard() -> None:
+def test_the_lowest_share_applies_until_all_nodes_know_the_new_one() -> None:
     """A step up is everywhere when the last node knows of it."""
     assert part_of_new([*old(3), *new(2, 25)[:1], *new(2, 5)[1:]]) == pytest.approx(5, abs=0.3)
 
 
-def test_afterwards_the_newest_task_of_a_slot_is_used() -> None:
+def test_without_a_share_the_newest_task_of_a_slot_is_used() -> None:
     """Without a share they are tasks like any others."""
     assert {each.endpoint.address for each in select_endpoints([*old(2), *new(1, None)]).used} == {
         "10.192.4.2",
@@ -73,7 +73,7 @@ def test_afterwards_the_newest_task_of_a_slot_is_used() -> None:
     }
 
 
-def test_a_vip_has_places_by_share() -> None:
+def test_vip_backends_are_weighted_by_share() -> None:
     """One more share changes few of them."""
     table = build_service_entries(facts(), [*old(3), *new(1, 25)], [], LAYOUT)
     assert Counter(table.backend_order) == {f"10.192.4.{number}": 1 for number in (1, 2, 3, 101)}
@@ -82,7 +82,7 @@ def test_a_vip_has_places_by_share() -> None:
     assert later.backend_order[:4] == table.backend_order
 
 
-def test_clients_that_stay_move_only_to_the_new_revision() -> None:
+def test_sticky_clients_move_only_to_the_new_revision() -> None:
     """With session affinity a greater share takes the same clients, and more."""
     before: set[str] = set()
     for percent, buckets in ((1, 1), (5, 3), (25, 16), (50, 32)):
@@ -106,7 +106,7 @@ def variants(world: World, asker: DnsClient) -> tuple[bytes, ...]:
     return told.variants
 
 
-def test_names_answer_by_share() -> None:
+def test_dns_answers_follow_the_canary_share() -> None:
     """A client that takes the first address keeps to it, and a proxy that takes any."""
     world = World()
     found = [an_endpoint(number, f"10.192.0.{number}") for number in (1, 2, 3)]
@@ -122,7 +122,7 @@ def test_names_answer_by_share() -> None:
     assert counts == [13, 13, 13, 2]
 
 
-def test_gossip_tells_of_shares() -> None:
+def test_gossip_encodes_shares_only_when_present() -> None:
     """Only while there are any: older releases cannot read them."""
     service = ServiceKey("shop", "web")
     endpoints = [each.endpoint for each in (*old(2), *new(2, 0))]

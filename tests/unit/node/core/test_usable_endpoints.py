@@ -88,7 +88,9 @@ def left_alone(
         "left",
     ],
 )
-def test_standing(found: EndpointView, expected: tuple[EndpointStatus, str]) -> None:
+def test_endpoints_are_ranked_by_health_draining_and_node_state(
+    found: EndpointView, expected: tuple[EndpointStatus, str]
+) -> None:
     """Health, draining and the state of the node decide how fit an endpoint is."""
     assert classify_endpoint(found) == expected
 
@@ -124,7 +126,7 @@ STARTING, LOST, GONE = view(3, health=Health.STARTING), view(4, state=DEAD), vie
         "none",
     ],
 )
-def test_the_best_standing_that_is_there_is_served(
+def test_the_best_ranked_endpoints_are_served(
     known: tuple[EndpointView, ...], used: tuple[EndpointView, ...], is_last_resort: bool
 ) -> None:
     """Something is served as long as anything is known to run, and it is the best there is."""
@@ -172,6 +174,8 @@ def test_other_networks_are_not_served() -> None:
     ],
     ids=["nothing", "none-yet", "none-any-more", "another", "perhaps", "daemon-down"],
 )
-def test_clients_have_somewhere_to_go(found: list[EndpointView], expected: bool) -> None:
+def test_only_endpoints_that_accept_new_work_count_as_ready(
+    found: list[EndpointView], expected: bool
+) -> None:
     """Only what takes new work counts."""
     assert has_ready_endpoint(found) is expected

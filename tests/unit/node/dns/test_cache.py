@@ -20,7 +20,7 @@ def an_answer(
     )
 
 
-def test_variants_in_turn() -> None:
+def test_cached_variants_rotate() -> None:
     """Each variant is sent in turn, without its id."""
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer(b"1", b"2"))
@@ -28,7 +28,7 @@ def test_variants_in_turn() -> None:
     assert [next(sent) for _ in range(5)] == [b"1", b"2", b"1", b"2", b"1"]
 
 
-def test_askers_are_apart() -> None:
+def test_each_client_has_its_own_cache() -> None:
     """An answer for one asker is not another's."""
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer())
@@ -36,7 +36,7 @@ def test_askers_are_apart() -> None:
     assert b"q" in cache.get_response_table(SHOP)
 
 
-def test_forget_by_key() -> None:
+def test_a_changed_key_invalidates_only_dependent_answers() -> None:
     """A changed key drops what depends on it, in a table that is in use, and nothing else."""
     cache = ResponseCache()
     table = cache.get_response_table(SHOP)
@@ -51,7 +51,7 @@ def test_forget_by_key() -> None:
     assert list(table) == [b"4"]
 
 
-def test_what_was_asked_for_is_told_when_it_is_dropped() -> None:
+def test_invalidation_reports_only_answers_that_were_requested() -> None:
     """An answer that was made ahead counts from the first time that somebody gets it."""
     cache = ResponseCache()
     table = cache.get_response_table(SHOP)
@@ -67,7 +67,7 @@ def test_what_was_asked_for_is_told_when_it_is_dropped() -> None:
     assert cache.invalidate_zone_keys(["web.shop"]) == []
 
 
-def test_brief_answers() -> None:
+def test_short_lived_answers_expire_after_a_second() -> None:
     """A brief answer goes with the next second; the others stay."""
     cache = ResponseCache()
     cache.put(SHOP, b"1", an_answer(brief=True))
@@ -76,14 +76,14 @@ def test_brief_answers() -> None:
     assert list(cache.get_response_table(SHOP)) == [b"2"]
 
 
-def test_only_what_can_come_again_is_kept() -> None:
+def test_only_repeatable_queries_are_cached() -> None:
     """An answer to a query that never comes again is not kept."""
     cache = ResponseCache()
     cache.put(SHOP, b"1", EncodedResponse((b"IDx",), is_cacheable=False))
     assert len(cache) == 0
 
 
-def test_bounded_by_asker() -> None:
+def test_a_clients_oldest_answers_are_evicted_at_its_limit() -> None:
     """One asker's answers are bounded; the oldest go."""
     cache = ResponseCache(answers_per_asker_max=2)
     for query in (b"1", b"2", b"3"):
@@ -91,7 +91,7 @@ def test_bounded_by_asker() -> None:
     assert list(cache.get_response_table(SHOP)) == [b"2", b"3"]
 
 
-def test_bounded_in_bytes() -> None:
+def test_the_byte_limit_evicts_from_the_largest_client() -> None:
     """When bytes run out, the asker that has most loses its oldest answers; the other keeps its."""
     cache = ResponseCache(bytes_max=20_000)
     cache.put(BLOG, b"q", an_answer())
@@ -103,14 +103,14 @@ def test_bounded_in_bytes() -> None:
     assert b"99" in cache.get_response_table(SHOP)
 
 
-def test_many_large_variants() -> None:
+def test_variants_of_one_answer_are_limited_in_size() -> None:
     """Of an answer with many large variants only as many are kept as one answer may take."""
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer(*(bytes(20_000) for _ in range(64))))
     assert cache.size_bytes < VARIANTS_BYTES_MAX + 2_000
 
 
-def test_replaced() -> None:
+def test_a_newer_answer_replaces_the_older_one() -> None:
     """A newer answer to the same query replaces the older one and its keys."""
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer(b"old", keys=("a",)))
@@ -121,7 +121,7 @@ def test_replaced() -> None:
     assert next(cache.get_response_table(SHOP)[b"q"]) == b"new"
 
 
-def test_retain() -> None:
+def test_answers_of_departed_clients_are_freed() -> None:
     """Who asks no more loses its answers, and the room they took."""
     cache = ResponseCache()
     cache.put(SHOP, b"q", an_answer())

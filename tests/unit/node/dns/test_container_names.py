@@ -92,7 +92,7 @@ def publish(**changes):
         ("{{.Service.Name}}", "shop_web", [VIP]),
     ],
 )
-def test_names_of_containers(hostname, name, expected):
+def test_container_names_resolve_only_on_their_networks(hostname, name, expected):
     """They resolve before a container is healthy, only on its networks, and after other names."""
     world = publish(hostname=hostname)
     assert world.addresses(name, SHOP) == world.addresses(name, GUEST) == expected

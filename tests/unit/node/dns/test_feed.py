@@ -42,7 +42,7 @@ def test_each_endpoint_is_sent_once() -> None:
     assert rig.tell() == [(1, *rig.world.view().endpoints(WEB)), (2, None), (3, None)]
 
 
-def test_a_changed_node_is_told_with_its_endpoints() -> None:
+def test_a_changed_node_resends_its_endpoints() -> None:
     """What is known of the node is part of an endpoint: those of that node are sent anew."""
     rig = Rig()
     rig.world.publish(HOME, WEB, an_endpoint(1, "10.192.0.1"))
@@ -53,7 +53,7 @@ def test_a_changed_node_is_told_with_its_endpoints() -> None:
     assert (anew.node_id, anew.member_state) == (node_id("b"), MemberState.SUSPECT)
 
 
-def test_a_service_that_is_gone_is_told_anew() -> None:
+def test_a_service_that_returns_after_removal_is_sent_again() -> None:
     """Both sides forget it, also if the view cannot tell what changed."""
     rig = Rig()
     rig.world.web(1)
@@ -67,7 +67,7 @@ def test_a_service_that_is_gone_is_told_anew() -> None:
     assert rig.tell() == first
 
 
-def test_tasks_that_change_places() -> None:
+def test_task_replacements_within_a_slot_are_sent() -> None:
     """A slot's next task is beside the one before, and takes its place."""
     rig = Rig()
     both = (an_endpoint(1, "10.192.0.1", task=1), an_endpoint(1, "10.192.0.7", task=7))
@@ -79,7 +79,7 @@ def test_tasks_that_change_places() -> None:
     assert rig.tell() == [(1, None)]
 
 
-async def test_messages_arrive_as_they_were_sent() -> None:
+async def test_feed_messages_round_trip() -> None:
     """Endpoints are written in a way of their own; what ends within a message is no message."""
     world = World()
     world.web(1, 2, 3)

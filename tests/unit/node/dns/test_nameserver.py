@@ -38,7 +38,7 @@ SHOP6 = replace(an_asker("shop"), has_ipv6=True)
         ("fe80::1%eth0", None),
     ],
 )
-def test_who_asks(client: str, asker: DnsClient | None) -> None:
+def test_clients_are_identified_by_source_address(client: str, asker: DnsClient | None) -> None:
     """Containers of this node, told or published, the machine, the unknown, and strangers."""
     server = a_server()
     server.set_clients({"10.192.0.7": an_asker("told")})
@@ -55,14 +55,16 @@ def test_who_asks(client: str, asker: DnsClient | None) -> None:
         ("192.0.2.7", "www.example.com", "REFUSED"),
     ],
 )
-def test_what_they_get(client: str, name: str, code: str) -> None:
+def test_unknown_local_clients_must_retry_and_outsiders_are_refused(
+    client: str, name: str, code: str
+) -> None:
     """One of this node that is not known yet is to ask again; strangers get nothing at all."""
     found = a_server().resolve(query_bytes(name), client, TCP_BYTES_MAX)
     assert isinstance(found, bytes)
     assert dns.rcode.to_text(dns.message.from_wire(found).rcode()) == code
 
 
-def test_what_is_told_wins() -> None:
+def test_client_info_from_the_agent_overrides_published_info() -> None:
     """What the agent says of a client holds over what the node publishes."""
     server = a_server()
     linked = DnsClient("shop", frozenset(("shop_default",)), (("front", WEB),))
@@ -72,7 +74,7 @@ def test_what_is_told_wins() -> None:
     assert server.identify_client("10.192.0.1") == SHOP6
 
 
-def test_rates() -> None:
+def test_each_client_has_its_own_rate_limit() -> None:
     """A client that has used its burst up goes on at the rate; another one is not affected."""
     rates = ClientRateLimiter(rate_per_s=10.0, burst=5.0, clients_max=2)
     assert [rates.try_acquire("a", 0.0) for _ in range(7)] == [True] * 5 + [False] * 2
@@ -82,7 +84,7 @@ def test_rates() -> None:
     assert [rates.try_acquire("a", 100.0) for _ in range(7)].count(True) == 5
 
 
-def test_rates_are_of_few_clients() -> None:
+def test_the_rate_limiter_evicts_the_least_recent_client() -> None:
     """Of more clients than there is room for, the one that was unused longest starts again."""
     rates = ClientRateLimiter(rate_per_s=0.0, burst=1.0, clients_max=2)
     assert rates.try_acquire("a", 0.0)

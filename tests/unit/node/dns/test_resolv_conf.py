@@ -37,19 +37,19 @@ SERVERS = ("10.192.0.1",)
         ("search\n", HostResolvConf()),
     ],
 )
-def test_the_machines_own(text: str, expected: HostResolvConf) -> None:
+def test_the_hosts_resolv_conf_is_parsed_as_in_libc(text: str, expected: HostResolvConf) -> None:
     """Servers and search domains are read as C libraries read them."""
     assert parse_resolv_conf(text) == expected
 
 
-def test_never_to_ourselves() -> None:
+def test_the_servers_own_address_is_not_an_upstream() -> None:
     """An upstream that is ourselves is left out; the same address at another port is not us."""
     machine = HostResolvConf(("10.192.0.1", "192.0.2.1"))
     assert select_upstreams(machine, [HostPort("10.192.0.1", 53)]) == (HostPort("192.0.2.1", 53),)
     assert len(select_upstreams(machine, [HostPort("10.192.0.1", 5_353)])) == 2
 
 
-def test_a_container_of_a_project() -> None:
+def test_search_domains_are_project_then_zone_then_host() -> None:
     """Short names are those of the project, then of the zone, then of the machine's domains."""
     assert render_container_resolv_conf(SERVERS, "shop", machine_search=("example.com",)) == (
         "nameserver 10.192.0.1\n"
@@ -71,7 +71,7 @@ def as_glibc(text: str, option: str) -> int:
     return [int(value) for name, _, value in found if name == option][-1]
 
 
-def test_both_libraries_wait_for_slow_answers() -> None:
+def test_glibc_and_musl_wait_for_slow_answers() -> None:
     """Each waits as long as an answer may take, and asks again each second."""
     text = render_container_resolv_conf(SERVERS, "shop")
     total_s = as_musl(text, "timeout")
@@ -83,7 +83,7 @@ def test_both_libraries_wait_for_slow_answers() -> None:
     assert (as_musl(own, "timeout"), as_glibc(own, "timeout")) == (3, 3)
 
 
-def test_what_the_service_names() -> None:
+def test_service_dns_settings_follow_the_clusters() -> None:
     """Its domains and servers come after ours, without rotation; "." means no domain."""
     assert render_container_resolv_conf(
         SERVERS,
@@ -99,7 +99,7 @@ def test_what_the_service_names() -> None:
     assert "search" not in render_container_resolv_conf(SERVERS, "shop", dns_search=(".",))
 
 
-def test_options_of_the_host() -> None:
+def test_host_options_apply_unless_the_service_has_its_own() -> None:
     """They apply unless the service has its own; systemd's `search .` is no domain."""
     host = {"machine_search": (".",), "machine_options": ("ndots:2",)}
     text = render_container_resolv_conf(SERVERS, "shop", **host)
@@ -107,7 +107,7 @@ def test_options_of_the_host() -> None:
     assert "ndots:1" in render_container_resolv_conf(SERVERS, "shop", dns_opt=("edns0",), **host)
 
 
-def test_as_long_as_everybody_reads() -> None:
+def test_servers_and_domains_stay_within_libc_limits() -> None:
     """No more servers and domains are named than C libraries read, the project's first."""
     text = render_container_resolv_conf(
         tuple(f"10.192.0.{n}" for n in range(1, 6)),

@@ -59,7 +59,7 @@ def read(answer: EncodedResponse | ForwardDecision) -> dns.message.Message:
         ("some.invalid", "A", "NXDOMAIN"),
     ],
 )
-def test_codes(name: str, rtype: str, code: str) -> None:
+def test_a_query_without_records_gets_the_matching_rcode(name: str, rtype: str, code: str) -> None:
     """Each query without records to send gets the code that says why."""
     world = World()
     world.web(1)
@@ -68,7 +68,7 @@ def test_codes(name: str, rtype: str, code: str) -> None:
     assert answer.flags & dns.flags.QR
 
 
-def test_what_is_not_ours_is_forwarded() -> None:
+def test_external_names_are_forwarded() -> None:
     """Other names are forwarded; without leave to ask others (RD) they are refused.
 
     So they are to a container that has other servers: it asks those next.
@@ -80,7 +80,7 @@ def test_what_is_not_ours_is_forwarded() -> None:
     assert read(answered(query.to_wire())).rcode() == dns.rcode.REFUSED
 
 
-def test_negative_answers_say_for_how_long() -> None:
+def test_negative_answers_carry_an_soa_with_a_short_ttl() -> None:
     """A name or type that is not there comes with the zone's SOA record, to be kept for 1 s."""
     for name in ("no.shop.dray.internal", "shop.dray.internal"):
         answer = read(answered(query_bytes(name)))
@@ -95,7 +95,7 @@ def test_the_apex_has_a_soa() -> None:
     assert record.startswith("dray.internal. hostmaster.dray.internal. 1 ")
 
 
-def test_case_is_kept() -> None:
+def test_a_response_keeps_the_letter_case_of_the_query() -> None:
     """The question comes back with the case of every letter, and the answer's name with it."""
     world = World()
     world.web(1)
@@ -105,19 +105,19 @@ def test_case_is_kept() -> None:
     assert answer.answer[0].ttl == 1
 
 
-def test_localhost() -> None:
+def test_localhost_resolves_to_loopback() -> None:
     """The loopback addresses never come from elsewhere."""
     assert list(texts(read(answered(query_bytes("localhost"))))) == ["127.0.0.1"]
     assert list(texts(read(answered(query_bytes("x.localhost", "AAAA"))))) == ["::1"]
 
 
-def test_another_class_is_refused() -> None:
+def test_a_class_other_than_in_is_refused() -> None:
     """Only the class IN is served."""
     query = dns.message.make_query("version.bind", "TXT", "CH")
     assert read(answered(query.to_wire())).rcode() == dns.rcode.REFUSED
 
 
-def test_edns() -> None:
+def test_edns_is_echoed_and_an_unknown_version_gets_badvers() -> None:
     """EDNS is answered with EDNS; a version that is not known with BADVERS."""
     world = World()
     world.web(1)
@@ -133,7 +133,7 @@ def test_edns() -> None:
     ("payload", "limit"),
     [(None, 512), (100, 512), (600, 600), (1_232, 1_232), (65_535, 1_232)],
 )
-def test_truncation(payload: int | None, limit: int) -> None:
+def test_an_oversized_answer_is_truncated_and_flagged(payload: int | None, limit: int) -> None:
     """What does not fit is left out, which each variant says; every address is in one of them."""
     world = World()
     world.web(*range(1, 251))
@@ -168,7 +168,7 @@ def test_each_address_comes_first_equally() -> None:
         assert all(sorted(found) == sorted(lists[0]) for found in lists)
 
 
-def test_one_answer_for_a_vip() -> None:
+def test_a_service_with_a_vip_resolves_only_to_it() -> None:
     """A service with an address of its own answers it alone, however many replicas it has."""
     world = World()
     world.web(*range(1, 11), vip="10.224.0.1")
@@ -178,7 +178,7 @@ def test_one_answer_for_a_vip() -> None:
     assert list(texts(read(answer))) == ["10.224.0.1"]
 
 
-def test_what_is_kept_and_how_long() -> None:
+def test_node_answers_are_cached_briefly_and_queries_with_options_never() -> None:
     """Answers about nodes are kept for a second; those to queries with options not at all."""
     kept = answered(query_bytes("b.node.dray.internal"))
     assert isinstance(kept, EncodedResponse)
@@ -220,7 +220,7 @@ def test_what_is_kept_and_how_long() -> None:
         "long name",
     ],
 )
-def test_malformed(data: bytes, code: str | None) -> None:
+def test_a_malformed_query_gets_an_error_code_or_no_response(data: bytes, code: str | None) -> None:
     """What is no query gets a code, or nothing when an answer could start a loop."""
     found = parse_query(data)
     assert isinstance(found, MalformedQuery)

@@ -53,7 +53,7 @@ def taken(response: dns.message.Message) -> UpstreamResponse:
     return kept
 
 
-def test_the_question_upstream() -> None:
+def test_the_upstream_query_keeps_the_clients_question_and_flags() -> None:
     """What is asked upstream is the client's question, with EDNS and its marks as the client's."""
     query = dns.message.from_wire(encode_upstream_query(to_upstream_question(a_query()), 7))
     assert (query.id, query.edns, query.question[0].name.to_text()) == (7, -1, ASKED)
@@ -68,7 +68,7 @@ def test_the_question_upstream() -> None:
     assert query.flags & dns.flags.CD
 
 
-def test_the_right_answer() -> None:
+def test_a_relayed_answer_has_the_clients_id_case_and_remaining_ttl() -> None:
     """It is told with the client's id, case, EDNS and the time that is left."""
     kept = taken(a_response("192.0.2.1", "192.0.2.2"))
     assert (kept.ttl_s, kept.code, kept.is_failure) == (60, 0, False)
@@ -82,7 +82,9 @@ def test_the_right_answer() -> None:
 
 
 @pytest.mark.parametrize(("payload", "size", "fit"), [(None, 512, 29), (800, 800, 47)])
-def test_too_large_for_the_client(payload: int | None, size: int, fit: int) -> None:
+def test_an_oversized_upstream_answer_is_truncated_to_whole_records(
+    payload: int | None, size: int, fit: int
+) -> None:
     """What fits is sent, whole records that take turns, and the answer says that it is cut."""
     addresses = {f"192.0.2.{n}" for n in range(1, 61)}
     kept = taken(a_response(*addresses))
@@ -100,7 +102,7 @@ def test_too_large_for_the_client(payload: int | None, size: int, fit: int) -> N
     assert not whole.flags & dns.flags.TC
 
 
-def test_too_large_behind_aliases() -> None:
+def test_a_truncated_answer_keeps_its_cnames_first() -> None:
     """The aliases that lead to the addresses come first in every part of an answer."""
     response = a_response()
     names = (ASKED, "www.example.com.cdn.example.", "a7.edge.example.")
@@ -117,7 +119,7 @@ def test_too_large_behind_aliases() -> None:
         assert len(told.answer[-1]) == 25
 
 
-def test_only_what_is_beside_the_answer_does_not_fit() -> None:
+def test_dropping_only_additional_records_sets_no_truncation_flag() -> None:
     """An answer that is whole without the records beside it is not said to be cut (RFC 2181, 9)."""
     response = a_response("192.0.2.1")
     servers = [f"ns{n}.a-long-name-of-a-provider.example." for n in range(20)]
@@ -140,7 +142,7 @@ def test_only_what_is_beside_the_answer_does_not_fit() -> None:
     ],
     ids=["nothing", "a header", "cut", "another name", "another id", "a query", "more"],
 )
-def test_what_is_no_answer(data: bytes) -> None:
+def test_an_invalid_or_mismatched_response_is_rejected(data: bytes) -> None:
     """Anything but a whole answer to this very question is passed over."""
     assert (
         validate_response(QUESTION, IDENT, data, "192.0.2.53")
@@ -148,14 +150,14 @@ def test_what_is_no_answer(data: bytes) -> None:
     )
 
 
-def test_another_type_is_no_answer() -> None:
+def test_a_response_of_another_type_is_rejected() -> None:
     """The type must agree as well."""
     other = UpstreamQuestion(QUESTION.labels, 28)
     found = validate_response(other, IDENT, a_response("192.0.2.1").to_wire(), "192.0.2.53")
     assert found is RejectionReason.INVALID_OR_MISMATCHED
 
 
-def test_truncated() -> None:
+def test_a_truncated_upstream_response_is_rejected_as_truncated() -> None:
     """A truncated answer is to be asked for again."""
     response = a_response()
     response.flags |= dns.flags.TC
@@ -163,7 +165,7 @@ def test_truncated() -> None:
     assert found is RejectionReason.TRUNCATED
 
 
-def test_how_long_a_no_holds() -> None:
+def test_a_negative_answer_is_cached_for_its_soa_ttl() -> None:
     """A no holds as long as its SOA record says, within a bound; a failure for a second."""
     response = a_response()
     response.set_rcode(dns.rcode.NXDOMAIN)
@@ -176,19 +178,19 @@ def test_how_long_a_no_holds() -> None:
 
 
 @pytest.mark.parametrize(("given", "kept"), [(0, 1), (1, 1), (60, 60), (86_400, 300)])
-def test_how_long_a_yes_holds(given: int, kept: int) -> None:
+def test_a_positive_answer_is_cached_for_its_shortest_ttl(given: int, kept: int) -> None:
     """An answer holds as long as its shortest record, within bounds."""
     assert taken(a_response("192.0.2.1", ttl_s=given)).ttl_s == kept
 
 
-def test_a_failure_is_told() -> None:
+def test_no_upstream_response_gives_servfail() -> None:
     """Without any answer the client is told SERVFAIL, with its question."""
     told = dns.message.from_wire(build_servfail_response(a_query(payload=1_232), 1_232))
     assert told.rcode() == dns.rcode.SERVFAIL
     assert told.question[0].name.to_text() == ASKED
 
 
-def test_kept_until_it_runs_out() -> None:
+def test_an_answer_is_cached_until_expiry_and_then_kept_as_stale() -> None:
     """An answer is known until its time is over, and for a while as what it was."""
     answers = UpstreamCache()
     kept = taken(a_response("192.0.2.1", ttl_s=60))
@@ -215,7 +217,7 @@ def test_a_failure_does_not_displace_an_answer() -> None:
     assert answers.get_stale(QUESTION, 100.0) == kept
 
 
-def test_bounds() -> None:
+def test_a_full_cache_evicts_the_least_recently_used_answer() -> None:
     """Beyond the bounds the answer that was unused for longest goes."""
     kept = taken(a_response("192.0.2.1"))
     questions = [UpstreamQuestion((f"n{number}",), 1) for number in range(4)]

@@ -1,4 +1,4 @@
-"""Each asker finds what it may see, and nothing else."""
+"""Each DNS client resolves only the names that it may see."""
 
 from __future__ import annotations
 
@@ -102,7 +102,9 @@ def two_projects() -> World:
         ("tasks.shop.dray.internal", SHOP, []),
     ],
 )
-def test_what_is_found(name: str, asker: DnsClient, expected: list[str]) -> None:
+def test_a_name_resolves_only_for_clients_on_a_shared_network(
+    name: str, asker: DnsClient, expected: list[str]
+) -> None:
     """A name answers to those who share a network with what it names, and to nobody else."""
     assert two_projects().addresses(name, asker) == expected
 
@@ -127,7 +129,9 @@ def test_what_is_found(name: str, asker: DnsClient, expected: list[str]) -> None
         ("_http._udp.web.shop.dray.internal", False, True),
     ],
 )
-def test_what_exists_and_whose_it_is(name: str, exists: bool, is_ours: bool) -> None:
+def test_the_zone_is_authoritative_only_for_its_own_names(
+    name: str, exists: bool, is_ours: bool
+) -> None:
     """Everything below the zone is answered here; outside, only what a short name finds."""
     world = two_projects()
     world.zone.update(world.view())
@@ -159,19 +163,21 @@ def test_what_exists_and_whose_it_is(name: str, exists: bool, is_ours: bool) -> 
         ("shop_web", HOST_CLIENT, []),
     ],
 )
-def test_names_that_swarm_answers(name: str, asker: DnsClient, expected: list[str]) -> None:
+def test_swarm_style_stack_service_names_resolve(
+    name: str, asker: DnsClient, expected: list[str]
+) -> None:
     """A stack's file may call a service by stack and service, if it shares a network with it."""
     assert two_projects().addresses(name, asker) == expected
 
 
-def test_readings_of_a_stacks_name() -> None:
+def test_a_swarm_name_splits_at_every_inner_underscore() -> None:
     """Both parts may have underscores, and neither is empty."""
     assert list(split_swarm_service_name("my_shop_web")) == [("my", "shop_web"), ("my_shop", "web")]
     assert list(split_swarm_service_name("_dmarc")) == list(split_swarm_service_name("shop_")) == []
     assert list(split_swarm_service_name("shop_web.example")) == []
 
 
-def test_other_names_come_before_swarms() -> None:
+def test_native_names_take_precedence_over_swarm_names() -> None:
     """What a name meant without Swarm's form, it still means."""
     world = two_projects()
     theirs = ServiceKey("other", "shop_web")
@@ -184,7 +190,7 @@ def test_other_names_come_before_swarms() -> None:
     assert world.addresses("shop_shop_web", SHOP) == ["10.192.2.5"]
 
 
-def test_a_service_with_an_underscore_in_swarms_form() -> None:
+def test_a_swarm_name_resolves_a_service_with_an_underscore() -> None:
     """`a_b_c` is `b_c` of the stack `a`, as far as there is one."""
     world = World()
     service = ServiceKey("a", "b_c")
@@ -193,7 +199,7 @@ def test_a_service_with_an_underscore_in_swarms_form() -> None:
     assert world.addresses("a_b_d", an_asker("b", "edge")) == []
 
 
-def test_an_alias_in_swarms_form_on_another_network() -> None:
+def test_an_alias_on_another_network_does_not_shadow_a_swarm_name() -> None:
     """It takes nothing away from the name that the service has everywhere."""
     world = World()
     networks, aliases = ("edge", "shop_default"), (("edge", "shop_web"),)
@@ -209,7 +215,7 @@ def test_a_dot_within_a_label_is_no_separator() -> None:
     assert not world.zone.look_up(("1.web", "shop", "dray", "internal"), SHOP).exists
 
 
-def test_both_families() -> None:
+def test_aaaa_returns_only_endpoints_with_ipv6() -> None:
     """AAAA answers the endpoints that have an IPv6 address; a name without any has no such data."""
     world = two_projects()
     assert world.addresses("web", SHOP6, "AAAA") == ["fd00:d7a7::1"]
@@ -227,7 +233,7 @@ def test_aaaa_records_bypass_the_vip_and_need_a_client_with_ipv6() -> None:
     assert world.addresses("tasks.web.shop.dray.internal", HOST_CLIENT, "AAAA") == []
 
 
-def test_service_records() -> None:
+def test_srv_records_list_every_slot_of_a_port() -> None:
     """A port's name answers every slot that listens on it, with its addresses beside."""
     answer = two_projects().ask("_http._tcp.web.shop.dray.internal", "SRV", SHOP6)
     assert sorted(texts(answer)) == [
@@ -258,12 +264,14 @@ def test_service_records() -> None:
         ),
     ],
 )
-def test_reverse(address: str, asker: DnsClient, expected: list[str]) -> None:
+def test_ptr_records_resolve_only_visible_addresses(
+    address: str, asker: DnsClient, expected: list[str]
+) -> None:
     """Addresses of endpoints, services and nodes have names, for who may see what has them."""
     assert list(texts(two_projects().ask(address, "PTR", asker))) == expected
 
 
-def test_reverse_of_an_address_that_a_file_names() -> None:
+def test_a_static_address_reverse_resolves_to_its_service() -> None:
     """It is the service's name, for who is on the network that it is of."""
     world = World()
     value = encode_service_facts(
@@ -286,14 +294,14 @@ def test_reverse_of_an_address_that_a_file_names() -> None:
 @pytest.mark.parametrize(
     "name", ["8.8.8.8.in-addr.arpa", "10.in-addr.arpa", "x.0.0.10.in-addr.arpa"]
 )
-def test_reverse_of_others(name: str) -> None:
+def test_reverse_names_outside_the_cluster_are_not_authoritative(name: str) -> None:
     """Reverse names outside of the cluster's ranges are not answered here."""
     world = two_projects()
     world.zone.update(world.view())
     assert not world.zone.look_up(labels_of(name), SHOP).is_authoritative
 
 
-def test_links() -> None:
+def test_a_link_alias_resolves_only_for_its_client() -> None:
     """A link is a further name of another service, for the client that has it only."""
     world = two_projects()
     linked = DnsClient("shop", frozenset(("shop_default",)), (("database", DB),))
@@ -314,7 +322,7 @@ def test_own_services_come_before_others() -> None:
     assert world.addresses("web", SHOP) == ["10.192.9.9"]
 
 
-def test_a_service_without_endpoints() -> None:
+def test_a_service_without_endpoints_resolves_only_in_its_project() -> None:
     """A service that only has its own address is found in its project, and by nobody else."""
     world = World()
     world.publish("b", WEB, vip="10.224.0.1")
@@ -323,7 +331,7 @@ def test_a_service_without_endpoints() -> None:
     assert world.ask("tasks.web", "A", SHOP).rcode() == 0
 
 
-def test_on_the_machines_stack() -> None:
+def test_a_host_network_service_resolves_in_its_project() -> None:
     """A service on the machine's own network is found in its project; its address is no client."""
     world = World()
     world.publish("a", WEB, an_endpoint(1, "192.0.2.1", networks=()))
@@ -333,7 +341,7 @@ def test_on_the_machines_stack() -> None:
     assert world.zone.local_clients() == {}
 
 
-def test_readiness() -> None:
+def test_only_ready_endpoints_resolve_except_by_slot_number() -> None:
     """Only healthy endpoints on living nodes are served; a slot by its number also before it is."""
     world = World()
     world.publish(
@@ -353,7 +361,7 @@ def test_readiness() -> None:
     assert world.ask("5.web", "A", SHOP).rcode() == 0
 
 
-def test_last_resort() -> None:
+def test_unready_endpoints_resolve_when_none_is_ready() -> None:
     """With nothing ready the last known ones are served, and the answer's source knows it."""
     world = World()
     world.publish("b", WEB, an_endpoint(1, "10.192.0.1"))
@@ -365,7 +373,7 @@ def test_last_resort() -> None:
     assert world.addresses("web", SHOP) == []
 
 
-def test_newest_task_of_a_slot() -> None:
+def test_the_newest_ready_task_of_a_slot_resolves() -> None:
     """Of two ready tasks of one slot the newer one is served."""
     world = World()
     world.publish("b", WEB, an_endpoint(1, "10.192.0.1", task=1))
@@ -374,7 +382,7 @@ def test_newest_task_of_a_slot() -> None:
     assert world.addresses("1.web", SHOP) == ["10.192.2.1"]
 
 
-def test_own_askers() -> None:
+def test_local_clients_are_derived_from_published_endpoints() -> None:
     """Who asks from an address follows from what this node publishes."""
     world = World()
     world.publish("a", WEB, an_endpoint(1, "10.192.0.1", address6="fd00:d7a7::1"))
@@ -388,7 +396,7 @@ def test_own_askers() -> None:
     assert world.zone.local_clients() == {}
 
 
-def test_a_project_with_an_underscore() -> None:
+def test_a_project_name_keeps_its_underscore_in_dns() -> None:
     """Its name stands in DNS as it is."""
     world = World()
     service = ServiceKey("my_shop", "web")
@@ -397,7 +405,7 @@ def test_a_project_with_an_underscore() -> None:
     assert world.addresses("web.my-shop.dray.internal") == []
 
 
-def test_a_name_that_cannot_be_one() -> None:
+def test_names_invalid_in_dns_are_skipped() -> None:
     """Facts with names that DNS has no room for are no part of the zone, and break nothing."""
     world = World()
     for service in (ServiceKey("shop", "..."), ServiceKey("x" * 70, "web"), ServiceKey("A", "web")):

@@ -1,4 +1,4 @@
-"""Readers keep the facts of a restarted daemon until its new life has replaced them."""
+"""Readers keep a restarted daemon's facts until it has published new ones."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def slots(view: FactView) -> list[int]:
     return [found.endpoint.slot.slot for found in view.endpoints(WEB)]
 
 
-def test_a_new_life_drops_nothing_before_its_facts_arrive() -> None:
+def test_a_restart_drops_nothing_before_its_facts_arrive() -> None:
     """Endpoints, the VIP and the subnet stay, also over two restarts; then the new facts count."""
     reader = Reader()
     before = reader.hear()
@@ -56,7 +56,7 @@ def test_a_new_life_drops_nothing_before_its_facts_arrive() -> None:
     assert slots(between) == [1, 2]
 
 
-def test_a_fact_may_be_the_first_sign_of_a_new_life() -> None:
+def test_a_fact_may_be_the_first_sign_of_a_restart() -> None:
     """Another member may pass it on before the rumour of the restart arrives."""
     reader = Reader()
     before = reader.hear()
@@ -66,7 +66,7 @@ def test_a_fact_may_be_the_first_sign_of_a_new_life() -> None:
         assert between.fact(SUBNET) == before.fact(SUBNET)
 
 
-def test_old_endpoints_keep_their_standing() -> None:
+def test_carried_over_endpoints_do_not_become_ready() -> None:
     """A node that is back after a power cut does not make its old endpoints ready."""
     for seen, kept in (
         (ReachKind.SILENT, EndpointStatus.ON_DEAD_NODE),
@@ -77,7 +77,7 @@ def test_old_endpoints_keep_their_standing() -> None:
         assert [classify_endpoint(found)[0] for found in view.endpoints(WEB)] == [kept, kept]
 
 
-def test_what_the_new_life_does_not_publish_expires() -> None:
+def test_facts_not_republished_after_a_restart_expire() -> None:
     """Readers see the expiry as a newer view, and later changes as usual."""
     reader = Reader()
     between = reader.hear(member("a", life=2))

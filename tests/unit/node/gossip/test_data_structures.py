@@ -1,4 +1,4 @@
-"""The core's parts keep their rules and limits: news, pieces, order of probes, roster, timers."""
+"""Gossip's broadcast queue, fragments, probe order, roster and timers keep their limits."""
 
 from __future__ import annotations
 
@@ -51,12 +51,12 @@ from tests.contract.facts.builders import endpoint, fact, member, node_id
 
 
 @pytest.mark.parametrize(("members", "sends"), [(1, 4), (9, 4), (10, 8), (99, 8), (100, 12)])
-def test_sends_grow_with_the_logarithm(members: int, sends: int) -> None:
+def test_the_retransmit_limit_grows_logarithmically(members: int, sends: int) -> None:
     """News is sent 4 · ⌈log10(n + 1)⌉ times."""
     assert retransmit_limit(members, 4) == sends
 
 
-def test_news_is_sent_a_bounded_number_of_times() -> None:
+def test_a_broadcast_is_sent_a_bounded_number_of_times() -> None:
     """Every item is taken as often as it may be, those taken least first, and is then gone."""
     queue = BroadcastQueue()
     for name in "abc":
@@ -68,7 +68,7 @@ def test_news_is_sent_a_bounded_number_of_times() -> None:
     assert len(queue) == 0
 
 
-def test_newer_news_replaces_older() -> None:
+def test_a_newer_broadcast_replaces_the_older_one() -> None:
     """Of one subject only the newest item is spread, from the start."""
     queue = BroadcastQueue()
     queue.enqueue("a", b"old")
@@ -77,7 +77,7 @@ def test_newer_news_replaces_older() -> None:
     assert [queue.take_for_datagram(10, times_max=2) for _ in range(3)] == [[b"new"], [b"new"], []]
 
 
-def test_news_has_a_limit() -> None:
+def test_a_full_queue_evicts_the_most_sent_broadcast() -> None:
     """Beyond the limit the item that was sent most makes room."""
     queue = BroadcastQueue()
     queue.enqueue("first", b"x")
@@ -97,7 +97,7 @@ def test_a_large_item_does_not_block_small_ones() -> None:
     assert queue.take_for_datagram(100, times_max=1) == [b"l" * 100]
 
 
-def test_fill_keeps_order_and_room() -> None:
+def test_items_are_packed_in_order_within_the_size_limit() -> None:
     """Groups are filled in order, none above its room, nothing is lost."""
     items = [bytes(size) for size in (5, 5, 1, 10, 9, 2)]
     groups = list(pack_items(items, 10))
@@ -113,7 +113,7 @@ def piece(name: str, index: int, count: int, version: int = 1) -> FactFragment:
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(range(3))))
-def test_pieces_come_together_in_any_order(order: tuple[int, ...]) -> None:
+def test_fragments_reassemble_in_any_order(order: tuple[int, ...]) -> None:
     """The last piece to arrive, whichever it is, completes the fact; twice does no harm."""
     pieces = FactReassembler()
     for index in order[:2]:
@@ -125,7 +125,7 @@ def test_pieces_come_together_in_any_order(order: tuple[int, ...]) -> None:
     assert len(pieces) == 0
 
 
-def test_pieces_of_versions_do_not_mix() -> None:
+def test_fragments_of_different_versions_do_not_mix() -> None:
     """A newer version discards the older one's pieces, and late older ones are ignored."""
     pieces = FactReassembler()
     assert pieces.add(piece("x", 0, 2, version=1)) is None
@@ -136,7 +136,7 @@ def test_pieces_of_versions_do_not_mix() -> None:
     assert whole.version == FactVersion(1, 2)
 
 
-def test_pieces_have_a_limit() -> None:
+def test_incomplete_facts_are_limited_in_number() -> None:
     """Incomplete facts are bounded in number; the oldest is given up."""
     pieces = FactReassembler()
     for number in range(PARTIAL_FACTS_MAX + 5):
@@ -170,7 +170,7 @@ def test_each_node_probes_all_others_in_a_round() -> None:
         assert sorted(step for steps in seen for step in steps) == list(range(others))
 
 
-def test_nobody_else_is_nobody_to_probe() -> None:
+def test_a_lone_node_has_no_probe_target() -> None:
     """With nobody present there is no target."""
     assert probe_ring_offsets(5, 0, 3) == []
 
@@ -201,7 +201,7 @@ def test_a_turn_is_now_or_later_and_at_most_a_period_away() -> None:
             assert now_s <= at_s + 1e-6 < now_s + 0.5 + 2e-6
 
 
-def test_samples_are_different_and_leave_one_out() -> None:
+def test_a_sample_has_no_duplicates_or_excluded_member() -> None:
     """A sample has no duplicates, never the one left out, and everybody else can be in it."""
     names = [node_id(name) for name in "abcde"]
     rng = random.Random(1)
@@ -224,7 +224,7 @@ def roster_of(names: Iterable[str]) -> tuple[MemberList, list[NodeId]]:
     return roster, sorted(map(node_id, names))
 
 
-def test_news_goes_to_the_next_on_the_ring_and_to_one_at_random() -> None:
+def test_broadcasts_go_to_ring_successors_and_one_random_member() -> None:
     """The next two are always told, the third is anybody else, nobody is told twice."""
     roster, ring = roster_of("abcdefgh")
     me = NodeId(ring[0][:-1])  # directly before the first one
@@ -237,7 +237,7 @@ def test_news_goes_to_the_next_on_the_ring_and_to_one_at_random() -> None:
     assert others == set(ring[2:])
 
 
-def test_news_passes_over_those_who_may_not_live() -> None:
+def test_broadcasts_skip_suspects_on_the_ring() -> None:
     """A suspect has no place on the ring of news: who follows it is told instead."""
     roster, ring = roster_of("abcdefgh")
     suspect = Rumour(ring[1], 1, 0, MemberState.SUSPECT, accuser=ring[5])
@@ -247,7 +247,9 @@ def test_news_passes_over_those_who_may_not_live() -> None:
 
 
 @pytest.mark.parametrize(("names", "count", "told"), [("", 3, 0), ("a", 3, 1), ("ab", 3, 2)])
-def test_news_for_few(names: str, count: int, told: int) -> None:
+def test_a_cluster_smaller_than_the_fanout_broadcasts_to_all(
+    names: str, count: int, told: int
+) -> None:
     """Where fewer are present than may be told, all are; with no fanout nobody is."""
     roster, _ = roster_of(names)
     me = node_id("me")
@@ -255,7 +257,7 @@ def test_news_for_few(names: str, count: int, told: int) -> None:
     assert roster.choose_recipients(me, 0) == []
 
 
-def test_a_single_choice_is_random() -> None:
+def test_a_fanout_of_one_picks_a_random_member() -> None:
     """With a fanout of one nobody is left to the ring alone."""
     roster, ring = roster_of("abcdefgh")
     me = node_id("me")
@@ -274,7 +276,7 @@ def test_precedence_is_a_total_order() -> None:
     assert len({rumour_precedence(rumour) for rumour in ordered}) == len(ordered)
 
 
-def test_a_new_life_is_not_seen_yet() -> None:
+def test_a_restarted_member_counts_as_not_yet_seen() -> None:
     """What was seen of the old life says nothing of the new one; what was heard is kept apart."""
     rumour = Rumour(node_id("a"), 2, 0, MemberState.ALIVE, "a", GossipAddress("127.0.0.2", 9))
     known = member("a", MemberState.DEAD)
@@ -285,7 +287,7 @@ def test_a_new_life_is_not_seen_yet() -> None:
     assert after.heard_state is known.heard_state
 
 
-def test_the_roster_has_limits() -> None:
+def test_a_full_roster_evicts_departed_members_or_refuses_new_ones() -> None:
     """Members beyond the limit are refused; who is gone longest makes room for who is there."""
     store = FactStore()
     roster = MemberList(store, random.Random(1))
@@ -306,7 +308,7 @@ def test_the_roster_has_limits() -> None:
     assert all(size <= size_max for size, size_max in roster.state_sizes_and_limits().values())
 
 
-def test_a_timer_counts_once_and_only_the_newest() -> None:
+def test_only_the_latest_arming_of_a_timer_fires() -> None:
     """Of two armings of one key the later counts, once; a disarmed one never."""
     timers = Timers()
     key = TimerKey("x", "a")
@@ -319,7 +321,7 @@ def test_a_timer_counts_once_and_only_the_newest() -> None:
     assert timers.pop_due_time(TimerFired(key, third.generation)) is None
 
 
-def test_facts_of_strangers_and_too_many_are_refused() -> None:
+def test_facts_of_non_members_and_excess_facts_are_refused() -> None:
     """Facts of nodes that are no members, and more than a node may have, are not taken."""
     store = FactStore()
     assert store.merge(fact("a", "x", b"1"), 0.0) is MergeResult.REFUSED
@@ -344,7 +346,7 @@ def test_tombstones_have_a_limit_and_an_age() -> None:
     assert store.merge(fact("a", "x50", b"again", version=51), 200.0) is MergeResult.TAKEN
 
 
-def test_buckets_are_all_used() -> None:
+def test_members_spread_over_all_buckets() -> None:
     """Members spread over all buckets, so that a sync looks at few of them."""
     used = {digest_bucket_of(node_id(f"{number}")) for number in range(2_000)}
     assert used == set(range(DIGEST_BUCKET_COUNT))
@@ -380,12 +382,12 @@ def test_a_suspicion_shrinks_as_witnesses_agree(
     assert found_s == pytest.approx(timeout_s, abs=0.001)
 
 
-def test_a_suspicion_that_nobody_can_confirm() -> None:
+def test_an_unconfirmable_suspicion_lasts_twice_the_minimum() -> None:
     """Of two nodes one decides alone: it waits twice the shortest time."""
     assert suspicion_timeout_s(SwimParameters(), 0, 0) == 2.4
 
 
-def test_packing_refuses_by_value() -> None:
+def test_encoding_invalid_facts_returns_an_error() -> None:
     """More endpoints than a node can have, and ids that are none, are returned as errors."""
     service = ServiceKey("shop", "web")
     many = tuple(endpoint(slot, service) for slot in range(1, 510))

@@ -64,7 +64,7 @@ def silences(pulse: EchoMonitor, link: Link, replies: str, member: Member = NEXT
         (STEADY + "--" + STEADY + "---", [12, 24]),
     ],
 )
-def test_silence_is_told_once_after_steady_replies(replies: str, expected: list[int]) -> None:
+def test_silence_is_reported_once_after_steady_replies(replies: str, expected: list[int]) -> None:
     """It takes ten replies, then two that are missing."""
     link = Link()
     assert silences(EchoMonitor(link), link, replies) == expected
@@ -81,7 +81,7 @@ def test_replies_of_one_machine_say_nothing_of_another(change: dict[str, Any]) -
     assert silences(pulse, link, "-" * 5, dataclasses.replace(NEXT, **change)) == []
 
 
-def test_a_firewall_is_asked_twice_a_minute_until_it_is_opened() -> None:
+def test_a_firewalled_host_is_pinged_twice_a_minute() -> None:
     """Its log is not flooded."""
     link = Link()
     pulse = EchoMonitor(link)
@@ -92,7 +92,7 @@ def test_a_firewall_is_asked_twice_a_minute_until_it_is_opened() -> None:
     assert silences(pulse, link, "+" * ICMP_FILTERED_RETRY_TICKS + STEADY + "---")
 
 
-def test_a_quarter_lost_adds_less_than_a_probe_to_a_hundred() -> None:
+def test_25_percent_loss_adds_under_1_percent_more_probes() -> None:
     """So false suspicions are as rare as without ICMP."""
     rng, link, seconds = random.Random(1), Link(), 10_000
     replies = "".join("+-"[rng.random() > 0.75**2] for _ in range(round(seconds / ECHO_INTERVAL_S)))

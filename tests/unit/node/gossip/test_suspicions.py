@@ -52,7 +52,7 @@ def accusation(by: SenderHeader, about: SenderHeader, reach: ReachKind | None = 
     return encode_rumour(dataclasses.replace(rumour, accuser_probe_result=reach))
 
 
-def test_witnesses_are_told_at_once() -> None:
+def test_witnesses_are_notified_of_a_suspicion_at_once() -> None:
     """The first suspector asks the witnesses of the suspect to look, with the accusation."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -67,7 +67,7 @@ def test_witnesses_are_told_at_once() -> None:
     assert {r.accuser for r in asked[B.address].items if isinstance(r, Rumour)} == {ME.node_id}
 
 
-def test_a_witness_looks_for_itself_and_agrees() -> None:
+def test_a_witness_probes_the_suspect_and_confirms_silence() -> None:
     """Asked to verify, it pings the suspect and asks its kernel; silence makes it agree."""
     bench = Bench()
     for other in (A, B, C):
@@ -89,7 +89,7 @@ def test_a_witness_looks_for_itself_and_agrees() -> None:
     assert any(isinstance(effect, EvidenceChanged) for effect in bench.told)
 
 
-def test_a_witness_that_is_answered_does_not_agree() -> None:
+def test_a_witness_that_gets_an_ack_does_not_confirm() -> None:
     """Whoever answers its witness is no suspect to it for longer than it takes to refute."""
     bench = Bench()
     for other in (A, B, C):
@@ -125,7 +125,7 @@ def test_agreement_shortens_a_suspicion() -> None:
     assert bench.timers[TimerKey("suspicion", A.node_id)].at_s - start_s == ends[3]
 
 
-def test_two_refusals_end_it_sooner() -> None:
+def test_two_refused_connections_shorten_a_suspicion() -> None:
     """Two kernels' word that nobody listens there ends it soon; a single one may be a restart."""
     bench = Bench()
     for other in (A, B, C):
@@ -141,7 +141,7 @@ def test_two_refusals_end_it_sooner() -> None:
     assert bench.member("a").heard_reach is ReachKind.REFUSED
 
 
-def test_what_a_dead_members_kernel_says_is_told() -> None:
+def test_a_live_host_with_a_dead_daemon_is_reported() -> None:
     """Readers are told when a dead member's machine answers without its daemon, and no more."""
     bench = Bench()
     suspected(bench)
@@ -157,7 +157,7 @@ def test_what_a_dead_members_kernel_says_is_told() -> None:
     assert sum(isinstance(effect, ViewChanged) for effect in bench.told) == 2
 
 
-def test_an_accepted_connection_is_a_stall() -> None:
+def test_a_suspect_that_accepts_connections_is_stalled() -> None:
     """A suspect whose kernel accepts is STALLED, stays present, and is dead only much later."""
     bench = Bench()
     suspected(bench)
@@ -175,7 +175,7 @@ def test_an_accepted_connection_is_a_stall() -> None:
 
 
 @pytest.mark.parametrize("by", ["itself", "another witness"])
-def test_a_starved_member_that_still_speaks_is_not_buried(by: str) -> None:
+def test_a_stalled_member_that_still_sends_is_not_declared_dead(by: str) -> None:
     """A word now and then, though it never refutes, puts the death of a stalled member off."""
     bench = Bench()
     for other in (A, B, C):
@@ -244,7 +244,7 @@ def test_a_stalled_machine_that_is_gone_is_dead_soon() -> None:
     assert bench.now_s - start_s <= 3 * PARAMETERS.stalled_check_interval_s
 
 
-def test_a_stalled_member_comes_back_with_a_word() -> None:
+def test_a_stalled_member_that_resumes_refutes_its_state() -> None:
     """A stalled member that goes on hears of its state, and refutes it."""
     bench = Bench()
     suspected(bench)
@@ -256,7 +256,7 @@ def test_a_stalled_member_comes_back_with_a_word() -> None:
     assert bench.state("a") is MemberState.ALIVE
 
 
-def test_direct_word_outranks_hearsay() -> None:
+def test_recent_direct_contact_downgrades_a_reported_death() -> None:
     """The death of somebody who has just been heard is taken for a suspicion."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -269,7 +269,7 @@ def test_direct_word_outranks_hearsay() -> None:
     assert bench.state("a") is MemberState.DEAD
 
 
-def test_a_death_that_nobody_vouches_for_is_a_suspicion() -> None:
+def test_an_unconfirmed_death_becomes_a_suspicion() -> None:
     """What a sync tells of the dead counts where the member is accused already, nowhere else."""
     bench = Bench()
     for other in (A, B, C):
@@ -285,7 +285,7 @@ def test_a_death_that_nobody_vouches_for_is_a_suspicion() -> None:
     assert bench.state("a") is MemberState.DEAD
 
 
-def test_who_is_heard_is_not_buried() -> None:
+def test_direct_messages_postpone_a_suspects_death() -> None:
     """As long as anything comes from a suspect directly its end is put off."""
     bench = Bench()
     suspected(bench)
@@ -295,7 +295,7 @@ def test_who_is_heard_is_not_buried() -> None:
         assert bench.state("a") is MemberState.SUSPECT
 
 
-def test_another_owner_of_an_address_says_so() -> None:
+def test_a_ping_for_another_node_gets_not_me() -> None:
     """A ping for another node is answered by NotMe, and that counts as a refusal."""
     bench = Bench()
     sent = bench.hear(A, Ping(7, node_id("former")))
@@ -308,7 +308,7 @@ def test_another_owner_of_an_address_says_so() -> None:
     assert [e.reach for e in bench.core.evidence(bench.now_s)] == [ReachKind.REFUSED]
 
 
-def test_an_answer_on_a_stream_is_life() -> None:
+def test_a_tcp_ack_prevents_suspicion() -> None:
     """Who answers by TCP and not by UDP is no suspect; three times in a row it is a fault."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -324,7 +324,7 @@ def test_an_answer_on_a_stream_is_life() -> None:
     assert "a responds to gossip over TCP but not UDP" in text
 
 
-def test_a_stream_answer_of_somebody_else_is_none() -> None:
+def test_a_tcp_ack_from_another_node_is_ignored() -> None:
     """An answer that does not come from the target, or is junk, is no sign of its life."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -338,7 +338,7 @@ def test_a_stream_answer_of_somebody_else_is_none() -> None:
     assert bench.state("a") is MemberState.SUSPECT
 
 
-def test_a_link_of_one_direction_is_a_fault() -> None:
+def test_a_one_way_link_is_a_fault() -> None:
     """Somebody who is heard, reached by helpers and never answers directly: a link is half cut."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -368,7 +368,7 @@ def _vouched(bench: Bench) -> int:
     return missed
 
 
-def test_who_is_reached_through_helpers_alone_is_looked_at_again() -> None:
+def test_a_member_reached_only_indirectly_is_probed_again() -> None:
     """Three probes in a row, one each period, are a finding; an answer ends it and the looking."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -418,7 +418,7 @@ def test_a_removed_member_stays_removed() -> None:
     assert bench.state("a") is MemberState.LEFT, "it is not forgotten either"
 
 
-def test_most_silent_means_cut_off() -> None:
+def test_a_node_that_misses_most_members_marks_itself_cut_off() -> None:
     """Who cannot reach most of the others labels its evidence, and still gives it."""
     bench = Bench()
     for other in (A, B, C):

@@ -191,7 +191,7 @@ PAIRS: list[tuple[Callable[[Side], None], Callable[[Side], None]]] = [
 @pytest.mark.parametrize(
     ("ours", "theirs"), PAIRS, ids=lambda fill_side: fill_side.__name__.replace("_", "-")
 )
-def test_one_sync_makes_equal(
+def test_syncing_makes_two_stores_equal(
     ours: Callable[[Side], None], theirs: Callable[[Side], None], is_swapped: bool
 ) -> None:
     """Without loss one or two syncs suffice, whoever begins and whoever lacks what."""
@@ -218,7 +218,7 @@ def test_a_sync_of_equals_sends_nothing() -> None:
 
 
 @pytest.mark.parametrize("are_ours_dead", [True, False])
-def test_the_dead_of_one_side_are_doubted(are_ours_dead: bool) -> None:
+def test_a_death_known_to_only_one_side_is_verified(are_ours_dead: bool) -> None:
     """Who is dead here and alive there is told there without an accuser, and asked itself."""
     here, there = Side(), Side()
     the_dead(here if are_ours_dead else there)

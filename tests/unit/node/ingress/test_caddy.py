@@ -1,4 +1,4 @@
-"""What a proxy is told."""
+"""The Caddy configuration that is generated from routes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _servers(told: IngressConfig) -> Any:
     return build_caddy_config(told, "/run/x", "10.0.0.1:53")["apps"]["http"]["servers"]
 
 
-def test_the_closest_route_is_tried_first() -> None:
+def test_the_most_specific_route_is_tried_first() -> None:
     """An exact name before a wildcard, a longer path before a shorter one."""
     routes = _servers(TOLD)["https"]["routes"]
     assert [each.get("match") for each in routes] == [
@@ -37,7 +37,7 @@ def test_the_closest_route_is_tried_first() -> None:
     ]
 
 
-def test_endpoints_are_asked_of_dns_and_else_the_services_own_address_serves() -> None:
+def test_upstreams_come_from_dns_with_the_vip_as_fallback() -> None:
     """So that the proxy follows them by itself."""
     handler = _servers(TOLD)["https"]["routes"][1]["handle"][-1]["routes"][0]["handle"][0]
     assert handler["dynamic_upstreams"]["name"] == "tasks.my-web.shop.dray.internal."

@@ -1,4 +1,4 @@
-"""How the daemon treats its proxy."""
+"""The node loads configurations into its proxy, and handles refusals."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dray.model import IngressRoute, ServiceKey
 from dray.node.features.ingress.proxy import RETRY_INTERVAL_S, ProxyConfigurator
 
 
-async def test_a_proxy_does_not_start_again_with_what_it_has_refused(
+async def test_a_rejected_config_is_not_saved_for_the_next_proxy_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would serve nobody: its file stays as the last one that it took."""
@@ -46,7 +46,7 @@ async def test_a_proxy_does_not_start_again_with_what_it_has_refused(
     await asyncio.wait({running})
 
 
-async def test_an_older_proxy_gets_what_it_understands(
+async def test_an_older_proxy_gets_a_compatible_config(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is asked once whether it can keep WebSockets, until another one starts."""

@@ -1,4 +1,4 @@
-"""dray's rules in other firewalls are told from those of Docker and of the machine's owner."""
+"""dray recognizes its own firewall rules among those of Docker and the administrator."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ OTHERS = [
 ]
 
 
-def test_every_rule_that_is_added_is_known_again() -> None:
+def test_every_added_rule_is_recognized() -> None:
     """Whichever chain it is for, and whatever other rules lie around it."""
     added = []
     for chain in ("FORWARD", "DOCKER-USER"):
@@ -41,7 +41,7 @@ def test_every_rule_that_is_added_is_known_again() -> None:
     assert find_dray_rules([*OTHERS, *added]) == added
 
 
-def test_rules_in_dockers_own_chain() -> None:
+def test_only_drays_rules_are_found_in_dockers_chain() -> None:
     """They are removed by their handles; Docker's stay."""
     listing = """table ip docker-bridges {
 	chain raw-PREROUTING { # handle 7

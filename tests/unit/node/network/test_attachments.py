@@ -34,7 +34,7 @@ def attached() -> Attachments:
     return Attachments(outcome.pool, {task_id(1): TASK})
 
 
-def test_what_is_written_is_read() -> None:
+def test_attachments_round_trip_through_their_file() -> None:
     """The file holds addresses, rests, networks and ports."""
     state = release_address(adopt_address(attached(), task_id(2), "10.192.2.5"), task_id(2), 77.5)
     assert state.address_pool.quarantined_since_unix_s == {"10.192.2.5": 77.5}
@@ -53,7 +53,7 @@ def test_what_is_written_is_read() -> None:
     ],
     ids=["none", "empty", "torn", "list", "short", "other-subnet"],
 )
-def test_a_file_that_says_nothing_useful(data: bytes | None) -> None:
+def test_an_invalid_attachments_file_counts_as_missing(data: bytes | None) -> None:
     """It is as good as none: what runs is adopted from the engine."""
     assert parse_attachments(data, LAYOUT.subnet) == Attachments(empty_pool(LAYOUT.subnet))
 
@@ -65,7 +65,7 @@ def test_adopting_a_known_task_changes_nothing() -> None:
     assert state.tasks == {task_id(1): TASK}
 
 
-def test_adopting_an_unknown_task() -> None:
+def test_an_adopted_unknown_task_has_no_networks() -> None:
     """It is on no network until it is attached; one that was remembered there has lost it."""
     state = adopt_address(attached(), task_id(2), ADDRESS)
     assert set(state.tasks) == {task_id(2)}

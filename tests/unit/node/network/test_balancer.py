@@ -62,7 +62,7 @@ def outcome(firewall: WrittenFirewall) -> dict[str, object]:
     return {**kept, "served": firewall.served()}
 
 
-def test_written_together_or_one_by_one() -> None:
+def test_batched_and_single_writes_give_the_same_table() -> None:
     """The table is the same, and so are the connections that stay."""
     together, at_once = started()
     one_by_one, in_turn = started()
@@ -80,7 +80,7 @@ def test_written_together_or_one_by_one() -> None:
     assert not at_once.ended & set(at_once.served())
 
 
-def test_what_was_to_go_is_gone_after_writes_that_failed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_removals_are_applied_after_failed_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Neither the change nor the whole table could be written: the next write replaces all."""
     balancer, firewall = started()
     store = FactStore()
@@ -104,7 +104,7 @@ def test_what_was_to_go_is_gone_after_writes_that_failed(monkeypatch: pytest.Mon
     assert OTHERS[0] not in firewall.nft.elements[network_set_name("shop_default")]
 
 
-def test_a_port_goes_to_who_publishes_it_now() -> None:
+def test_a_port_moves_to_its_current_publisher() -> None:
     """In the write that takes it from another one; what only a dead node has left holds no port."""
     balancer, firewall = started()
     balancer.end_handover()
@@ -147,7 +147,7 @@ def test_a_port_goes_to_who_publishes_it_now() -> None:
     balancer._port_claims.close()
 
 
-def test_a_service_is_worked_out_once_a_write(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_service_is_computed_once_per_write(monkeypatch: pytest.MonkeyPatch) -> None:
     """However often gossip told of it; a task that publishes nothing of its own costs none."""
     worked_out = 0
 
@@ -172,7 +172,7 @@ def test_a_service_is_worked_out_once_a_write(monkeypatch: pytest.MonkeyPatch) -
     ("version", "has_list"),
     [("v1.0.4", False), ("unknown", False), ("v1.0.10", True), ("v1.1.7", False)],
 )
-def test_untested_nftables_gets_no_list(monkeypatch, version, has_list):
+def test_an_untested_nftables_version_uses_shared_maps(monkeypatch, version, has_list):
     """A large service is balanced over the shared maps there."""
     monkeypatch.setattr("dray.node.network.linux.firewall.run_tool", lambda *_: version)
     ranges = (LAYOUT.subnet, LAYOUT.range_cidr, LAYOUT.vip_range_cidr)

@@ -10,7 +10,7 @@ from dray.node.network.core.check_triggers import (
 )
 
 
-def test_back_off_while_nothing_is_found() -> None:
+def test_checks_back_off_while_they_find_no_damage() -> None:
     """Many starts in a row wake it again and again: each check waits longer, up to a limit."""
     interval = CheckBackoff()
     waits_s = [

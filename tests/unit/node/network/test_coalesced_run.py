@@ -37,7 +37,7 @@ class State:
         return value
 
 
-async def test_many_at_once_are_one_run() -> None:
+async def test_concurrent_callers_share_one_run() -> None:
     """The first one runs, all who come meanwhile share the next."""
     state = State()
     async with asyncio.TaskGroup() as group:
@@ -50,7 +50,7 @@ async def test_many_at_once_are_one_run() -> None:
     assert state.brought[-1] == 101
 
 
-async def test_a_failure_is_that_of_one_caller() -> None:
+async def test_a_failed_run_fails_only_one_caller() -> None:
     """Those who waited for it run again, and are done when that succeeds."""
     state = State()
     state.fails = 1
@@ -62,7 +62,7 @@ async def test_a_failure_is_that_of_one_caller() -> None:
     assert state.brought == [10]
 
 
-async def test_one_who_is_cancelled_leaves_the_others_alone() -> None:
+async def test_a_cancelled_caller_does_not_affect_the_others() -> None:
     """Its run may have been cut short, so the next one runs again."""
     state = State()
     first = asyncio.create_task(state.change())

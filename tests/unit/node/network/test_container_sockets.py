@@ -31,14 +31,14 @@ TCP6 = HEAD + (
 )
 
 
-def test_who_is_connected() -> None:
+def test_only_inbound_connections_are_counted() -> None:
     """Others' connections to ports where the container listens, by IPv4 or by sockets for both."""
     assert count_inbound_connections([TCP]) == 1
     assert count_inbound_connections([TCP, TCP6]) == 2
     assert count_inbound_connections([HEAD]) == 0
 
 
-def test_a_process_tells() -> None:
+def test_connections_are_read_from_a_process_socket_table() -> None:
     """The kernel's own table is read; this process has no client but itself."""
     listening = socket.create_server(("127.0.0.1", 0))
     with listening, socket.create_connection(listening.getsockname()):

@@ -1,4 +1,4 @@
-"""Connections to ended endpoints are ended at once; in a row, with one search for several."""
+"""Connections to removed endpoints are closed promptly, with one scan for several."""
 
 from __future__ import annotations
 
@@ -106,7 +106,9 @@ async def following(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
         loop.cancel()
 
 
-async def test_the_table_does_not_wait_for_the_search(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_table_write_does_not_wait_for_the_connection_scan(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """The search comes without further news."""
     async with following(monkeypatch) as node:
         for left in ((B, C, D), (C, D), (D,)):
@@ -127,7 +129,7 @@ async def test_an_address_that_is_back_keeps_connections(monkeypatch: pytest.Mon
         assert node.searches == [{A}]
 
 
-async def test_a_failed_search_is_a_fault_until_one_works(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_scan_is_a_fault_until_one_succeeds(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is tried again, and other writes meanwhile do not hide it."""
     async with following(monkeypatch) as node:
         node.is_broken = True

@@ -40,7 +40,7 @@ def seen(gossip: Gossip, handover: TableHandover, now_s: float) -> TableHandover
     return handover.updated_with_view(gossip.store.view(), OWN, {PEER, OTHER}, now_s)
 
 
-def test_nothing_heard_is_not_the_same_as_nothing_there() -> None:
+def test_the_old_table_serves_until_the_timeout_without_gossip() -> None:
     """However long gossip takes, an earlier table serves on until the long bound."""
     gossip = Gossip()
     gossip.hear(1)
@@ -49,7 +49,7 @@ def test_nothing_heard_is_not_the_same_as_nothing_there() -> None:
     assert handover.ends_at_s == 100.0 + HANDOVER_MAX_S
 
 
-def test_it_is_over_a_moment_after_peers_were_heard() -> None:
+def test_the_handover_ends_shortly_after_peers_are_heard() -> None:
     """Each further member and service puts the end off; what only repeats itself does not."""
     gossip = Gossip()
     gossip.hear(2)
@@ -63,7 +63,7 @@ def test_it_is_over_a_moment_after_peers_were_heard() -> None:
     assert handover.ends_at_s == 102.5 + GOSSIP_QUIET_PERIOD_S
 
 
-def test_news_that_never_ends_does_not_put_it_off_for_ever() -> None:
+def test_constant_updates_cannot_extend_the_handover_timeout() -> None:
     """The long bound holds in any case."""
     gossip = Gossip()
     gossip.hear(2)
@@ -71,7 +71,7 @@ def test_news_that_never_ends_does_not_put_it_off_for_ever() -> None:
     assert handover.ends_at_s == 100.0 + HANDOVER_MAX_S
 
 
-def test_a_dead_peer_was_not_heard() -> None:
+def test_a_dead_peer_does_not_count_as_heard() -> None:
     """What is only known to be dead says nothing about the others."""
     gossip = Gossip()
     gossip.hear(2, MemberState.DEAD)

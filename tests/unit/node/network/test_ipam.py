@@ -64,7 +64,7 @@ def test_a_task_keeps_its_address() -> None:
     assert given(first.pool, 1) == first
 
 
-def test_an_address_rests_before_it_is_used_again() -> None:
+def test_a_released_address_is_quarantined_before_reuse() -> None:
     """Others are given out first; then the one that rested longest, not before its minimum."""
     pool = quarantine_task_address(quarantine_task_address(full(), task(3), 10.0), task(1), 11.0)
     early = refused(pool, 9, 10.0 + QUARANTINE_MIN_S - 1)
@@ -75,20 +75,20 @@ def test_an_address_rests_before_it_is_used_again() -> None:
     assert late.address not in late.pool.quarantined_since_unix_s
 
 
-def test_rested_addresses_are_ordinary_again() -> None:
+def test_an_address_is_reusable_after_quarantine() -> None:
     """After its rest an address is found in its turn."""
     pool = quarantine_task_address(full(), task(2), 0.0)
     assert given(pool, 9, QUARANTINE_S).address == "10.192.0.4"
 
 
-def test_the_search_goes_round() -> None:
+def test_allocation_is_round_robin() -> None:
     """An address that is free long since is not taken while later ones were never used."""
     pool = given(empty_pool(SMALL), 1).pool
     pool = quarantine_task_address(pool, task(1), 0.0)
     assert given(pool, 2, QUARANTINE_S * 2).address == "10.192.0.3"
 
 
-def test_adopting_follows_the_engine() -> None:
+def test_an_adopted_address_overrides_the_stored_one() -> None:
     """A running container's address is its task's, whatever was remembered."""
     pool = given(empty_pool(SMALL), 1).pool
     taken = pool.addresses_by_task[task(1)]
@@ -98,12 +98,12 @@ def test_adopting_follows_the_engine() -> None:
     assert adopt_container_address(pool, task(3), "192.0.2.1") == pool
 
 
-def test_releasing_what_nobody_holds() -> None:
+def test_releasing_a_task_without_an_address_changes_nothing() -> None:
     """A task without an address gives nothing back."""
     assert quarantine_task_address(empty_pool(SMALL), task(1), 0.0) == empty_pool(SMALL)
 
 
-def test_ipv6_subnets() -> None:
+def test_an_ipv6_subnet_allocates_from_its_start() -> None:
     """A long subnet gives out addresses from its start."""
     pool = empty_pool("fd00:64::/64")
     assert gateway_address_of(pool.subnet) == "fd00:64::1"
@@ -111,7 +111,7 @@ def test_ipv6_subnets() -> None:
 
 
 @pytest.mark.parametrize("subnet", ["10.0.0.0/30", "10.0.0.0/8", "10.0.0.1/24", "x"])
-def test_subnets_that_will_not_do(subnet: str) -> None:
+def test_an_unusable_subnet_is_refused(subnet: str) -> None:
     """A subnet that cannot hold tasks is refused by name."""
     with pytest.raises(InvalidRequest, match=subnet.split("/")[0]):
         empty_pool(subnet)

@@ -38,7 +38,7 @@ def test_addresses_end_in_the_ipv4_address():
     assert map_to_ipv6(RANGE6, "10.192.2.0/23") == "fd00:1::ac0:200/119"
 
 
-def test_proxy_addresses():
+def test_proxy_addresses_lie_outside_the_rejected_range():
     """A client's stand-in is outside the range that the table rejects, or replies would be."""
     targets = ipaddress.ip_network(PROXY_TARGET_RANGE)
     assert derive_proxy_target("0:0::1") == derive_proxy_target("::1") != derive_proxy_target("::")

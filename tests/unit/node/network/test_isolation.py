@@ -37,7 +37,7 @@ def template(*networks: NetworkAttachment | str) -> TaskTemplate:
     return TaskTemplate(ContainerSpec(ImageOptions("web")), networks=attached)
 
 
-def test_full_names_and_the_way_out() -> None:
+def test_networks_use_full_names_and_any_non_internal_one_allows_egress() -> None:
     """Networks count by their full names; one that is not internal is enough to leave."""
     mac = "02:42:0a:c0:02:09"
     both = build_task_firewall_info("10.192.2.9", template("vault", "front"), PARTS)
@@ -47,7 +47,7 @@ def test_full_names_and_the_way_out() -> None:
     assert (unknown.networks, unknown.allows_egress) == (("other",), True)
 
 
-def test_hardware_addresses() -> None:
+def test_a_mac_address_derives_from_the_ip_unless_configured() -> None:
     """A container's hardware address follows from its address, unless the file names one."""
     assert derive_mac_address("10.192.2.255") == "02:42:0a:c0:02:ff"
     named = NetworkAttachment("front", mac_address="0A:00:00:00:00:01")
@@ -57,7 +57,7 @@ def test_hardware_addresses() -> None:
     )
 
 
-def test_entries_of_a_task() -> None:
+def test_a_task_gets_its_isolation_table_entries() -> None:
     """Who may reach it, whom it may ask, where it may go, and what it must look like."""
     tables = NftTableState(LAYOUT)
     task = TaskFirewallInfo("10.192.2.9", "02:42:0a:c0:02:09", ("a", "b"), True)

@@ -46,14 +46,14 @@ ONE, TWO, THREE = address(1), address(2), address(3)
     ],
     ids=["none", "new", "order", "first-gone", "last-gone", "replaced", "added", "two", "all"],
 )
-def test_arrangement(
+def test_backends_keep_their_positions_and_gaps_are_filled(
     places: tuple[str, ...], usable: tuple[str, ...], expected: tuple[str, ...]
 ) -> None:
     """Endpoints keep their places; a hole is filled by a new one, or else by the last."""
     assert arrange_backends(places, usable) == expected
 
 
-def test_a_service_with_an_address_and_a_port() -> None:
+def test_vip_and_published_port_lead_to_every_usable_endpoint() -> None:
     """The VIP keeps the port, the published port leads to its target, on every usable endpoint."""
     port = NodePort("tcp", "", 8080, 80)
     table = build_service_entries(facts(), [view(1), view(2)], [port], LAYOUT)
@@ -68,7 +68,7 @@ def test_a_service_with_an_address_and_a_port() -> None:
     }
 
 
-def test_a_port_on_one_address() -> None:
+def test_a_port_with_a_host_address_matches_only_that_address() -> None:
     """A port with a host address is looked up together with it."""
     table = build_service_entries(
         facts(""), [view(1)], [NodePort("udp", "192.0.2.7", 53, 5353)], LAYOUT
@@ -91,7 +91,7 @@ def test_only_usable_endpoints_are_served() -> None:
     assert build_service_entries(facts(), [], [NodePort("tcp", "", 1, 1)], LAYOUT).entries == {}
 
 
-def test_no_more_places_than_the_limit() -> None:
+def test_backends_are_capped_at_the_limit() -> None:
     """Of a service with more endpoints than can be balanced over, so many are."""
     views = [
         replace(view(1), endpoint=replace(view(n).endpoint, address=f"10.200.{n // 250}.{n % 250}"))
@@ -102,7 +102,7 @@ def test_no_more_places_than_the_limit() -> None:
     assert table.entries[NftEntry(LIST_SHAPES, list_name("vip", VIP))] == str(BACKENDS_MAX)
 
 
-def test_clients_stay_when_another_endpoint_goes() -> None:
+def test_sticky_clients_keep_their_endpoint_when_another_is_removed() -> None:
     """With affinity only the buckets of the endpoint that went are given to others."""
     before = build_service_entries(facts(affinity=True), [view(n) for n in range(1, 6)], [], LAYOUT)
     after = build_service_entries(
@@ -121,7 +121,7 @@ def test_clients_stay_when_another_endpoint_goes() -> None:
     assert max(shares.values()) <= 3 * min(shares.values())
 
 
-def test_which_ports_every_node_publishes() -> None:
+def test_only_supported_ingress_ports_are_published_on_every_node() -> None:
     """Ports in host mode, without a number, over SCTP or on IPv6 while it is off are left out."""
     ports = (
         PublishedPort(80, 8080),
@@ -135,7 +135,7 @@ def test_which_ports_every_node_publishes() -> None:
     assert found == (NodePort("tcp", "", 8080, 80), NodePort("udp", "192.0.2.1", 53, 53))
 
 
-def test_ports_in_host_mode() -> None:
+def test_local_tasks_that_share_a_host_mode_port_are_balanced() -> None:
     """Two tasks of a node that share a port are balanced; others have their own."""
     shared, own = NodePort("tcp", "", 8080, 80), NodePort("tcp", "", 9090, 80)
     assert build_host_port_entries([(shared, TWO), (own, THREE), (shared, ONE)]) == {
@@ -147,7 +147,7 @@ def test_ports_in_host_mode() -> None:
     }
 
 
-def test_who_is_known_and_of_which_network() -> None:
+def test_all_endpoints_are_known_but_only_local_networks_are_listed() -> None:
     """All endpoints are known, also unhealthy ones; only networks of this node count."""
     views = [
         view(1, networks=("shop_a", "shop_b")),
@@ -160,7 +160,7 @@ def test_who_is_known_and_of_which_network() -> None:
     }  # fmt: skip
 
 
-def test_an_address_that_the_file_names() -> None:
+def test_a_static_address_has_the_same_backends_as_the_vip() -> None:
     """It leads where the VIP leads, and is told even where nobody serves or may ask it."""
     known = replace(facts(""), static=(("shop_a", "10.5.0.9"),))
     views = [view(1, networks=("shop_a", "shop_b"))]
@@ -178,7 +178,7 @@ def test_an_address_that_the_file_names() -> None:
     assert service_match_entries(known, []) == {NftEntry("vips", "10.5.0.9")}
 
 
-def test_whose_connections_go_on() -> None:
+def test_only_endpoints_of_dead_nodes_lose_their_connections() -> None:
     """Draining and unhealthy endpoints keep theirs; those of dead nodes lose them.
 
     Containers outlive their node's daemon, and so do connections to them.
@@ -202,7 +202,7 @@ def test_connections_to_a_silent_node_last_until_another_endpoint_is_ready() -> 
     assert addresses_to_keep_in_conntrack([view(1, state=MemberState.LEFT)], LAYOUT) == set()
 
 
-def test_containers_on_their_machines_own_stack() -> None:
+def test_host_network_containers_are_vip_backends_at_the_node_address() -> None:
     """Their address is the node's: VIPs lead to it; ports, filter and flows leave it alone."""
     near = view(1)
     far = replace(near, endpoint=replace(view(2).endpoint, address="192.0.2.2"))

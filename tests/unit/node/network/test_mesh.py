@@ -134,7 +134,7 @@ def test_broken_paths_are_left_within_two_seconds():
     assert network.run(7).host() == PUBLIC[OFFICE.address]
 
 
-def test_a_new_public_address_is_found():
+def test_relays_and_peers_learn_a_new_public_address():
     """By the relays, and by the peer."""
     network = Network().run(10)
     network.public[OFFICE.address] = "203.0.113.9"
@@ -174,7 +174,7 @@ def test_loss_rarely_moves_a_direct_path(seed):
     assert relayed_polls <= 20
 
 
-def test_a_node_without_any_relay_knows_it():
+def test_a_node_without_any_relay_is_cut_off():
     """One is enough."""
     network = Network()
     network.cut = {frozenset((HOME, RELAY)), frozenset((OFFICE, RELAY))}

@@ -49,7 +49,7 @@ LISTING = """table ip dray {
 """
 
 
-def test_routes() -> None:
+def test_routes_are_parsed_with_device_gateway_and_source() -> None:
     """Where each leads, over which router, and the address that the machine itself uses."""
     assert parse_routes(ROUTES) == (
         Route("default", "eth0", gateway="10.77.0.1"),
@@ -59,7 +59,7 @@ def test_routes() -> None:
     )
 
 
-def test_links() -> None:
+def test_links_are_parsed_with_addresses_mtu_and_state() -> None:
     """Addresses, size, whether it is up, and what its kind says of itself."""
     found = parse_links(LINKS)
     assert found["eth0"] == Link("eth0", "", 1400, True, ("10.77.0.11/24",))
@@ -73,14 +73,14 @@ def test_links() -> None:
     )
 
 
-def test_flags_of_a_tunnel() -> None:
+def test_tunnel_flags_are_parsed_for_old_and_new_iproute2() -> None:
     """iproute2 before 6.4 prints true for one that is set, later releases null."""
     for printed in ("true", "null"):
         found = parse_links(LINKS.replace('"learning"', f'"gpe":{printed},"learning"'))
         assert found["dray-vx"].link_options["gpe"] == "true"
 
 
-def test_what_leads_into_the_tunnel() -> None:
+def test_neighbour_and_forwarding_entries_are_parsed() -> None:
     """Neighbours with their hardware address, and the nodes behind hardware addresses."""
     neighbours = """[{"dst":"10.192.4.0","lladdr":"02:42:0a:c0:04:00","state":["PERMANENT"]},
         {"dst":"10.192.6.0","state":["FAILED"]}]"""
@@ -90,7 +90,7 @@ def test_what_leads_into_the_tunnel() -> None:
     assert parse_fdb(ends) == {"02:42:0a:c0:04:00": "10.77.0.12"}
 
 
-def test_containers_that_are_off_the_bridge() -> None:
+def test_veths_detached_from_the_bridge_are_found() -> None:
     """Ends of containers' interfaces without a bridge, and nothing of anybody else's."""
     links = [
         Link("veth1", "veth", index=11),
@@ -103,7 +103,7 @@ def test_containers_that_are_off_the_bridge() -> None:
     )
 
 
-def test_who_is_asked_for_containers() -> None:
+def test_the_hosts_own_veth_triggers_no_container_lookup() -> None:
     """The machine's own way out may be a veth too: it is no reason to look at all containers."""
     uplink = Link("eth0", kind="veth", index=3)
     port = Link("veth0", kind="veth", index=4, master="dray0")
@@ -113,7 +113,7 @@ def test_who_is_asked_for_containers() -> None:
     assert find_unbridged_veths({link.name: link for link in (uplink, port, loose)}) == (loose,)
 
 
-def test_nothing_was_printed() -> None:
+def test_empty_tool_output_parses_to_nothing() -> None:
     """Tools print nothing at all when there is nothing."""
     assert parse_routes("") == ()
     assert parse_links("") == {}
@@ -121,13 +121,13 @@ def test_nothing_was_printed() -> None:
 
 
 @pytest.mark.parametrize("text", ["{", "{}", "Error: x"])
-def test_something_else_was_printed(text: str) -> None:
+def test_unexpected_tool_output_is_an_error(text: str) -> None:
     """A tool that does not print what it should is told of."""
     with pytest.raises(PeerMisbehaved, match="ip route printed no"):
         parse_routes(text)
 
 
-def test_rules_of_iptables() -> None:
+def test_iptables_rules_are_grouped_by_chain() -> None:
     """By chain; policies and empty chains bring none."""
     shown = "-P INPUT DROP\n-N DOCKER-USER\n-A INPUT -i lo -j ACCEPT\n-A FORWARD -j DOCKER-USER\n"
     assert parse_iptables_rules(shown) == {
@@ -136,14 +136,14 @@ def test_rules_of_iptables() -> None:
     }
 
 
-def test_chains() -> None:
+def test_nft_chains_are_parsed_with_their_rules() -> None:
     """Every chain of a listing with its rules, nothing of sets."""
     rules = "\t\tmeta l4proto tcp reject with tcp reset\n\t\treject\n"
     assert parse_nft_chains(LISTING, "ip dray") == {"deny": rules, "empty": ""}
 
 
 @pytest.mark.parametrize("own", ["table ip dray {\n}\n", "table ip dray2 {\n}\n", ""])
-def test_chains_of_other_tables(own: str) -> None:
+def test_chains_of_other_tables_are_ignored(own: str) -> None:
     """A table without chains, or none, has none of those that stand beside it."""
     other = LISTING.replace("ip dray", "ip nat")
     assert parse_nft_chains(own + other, "ip dray") == {}

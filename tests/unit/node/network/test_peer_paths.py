@@ -32,20 +32,24 @@ async def tested(monkeypatch: pytest.MonkeyPatch, *sizes: int) -> PeerPathMonito
     [((1450,), None), ((1350,), 1350), ((1350, 0), 1350), ((1350, 1450), None)],
     ids=["full", "smaller", "no answer", "full again"],
 )
-async def test_the_path_mtu(monkeypatch: pytest.MonkeyPatch, sizes, mtu) -> None:
+async def test_a_route_gets_the_measured_path_mtu(
+    monkeypatch: pytest.MonkeyPatch, sizes, mtu
+) -> None:
     """The route gets what passes, until a full packet passes again."""
     assert (await tested(monkeypatch, *sizes)).path_mtus_by_subnet.get(PEER.subnet) == mtu
 
 
 @pytest.mark.parametrize(("before", "mtu"), [(1450, None), (1350, 1350)])
-async def test_limited_pings(monkeypatch: pytest.MonkeyPatch, before: int, mtu) -> None:
+async def test_rate_limited_pings_do_not_give_a_tiny_mtu(
+    monkeypatch: pytest.MonkeyPatch, before: int, mtu
+) -> None:
     """A firewall passes a small one and drops the rest: no route gets an MTU of 28 bytes."""
     paths = await tested(monkeypatch, before, 28, 28)
     assert paths.path_mtus_by_subnet.get(PEER.subnet) == mtu
     assert paths.unreachable_messages == ()
 
 
-async def test_a_peer_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_peer_is_reported_after_two_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Once may be chance; it is reported after the second test."""
     assert (await tested(monkeypatch, 0)).unreachable_messages == ()
     (said,) = (await tested(monkeypatch, 0, 0)).unreachable_messages

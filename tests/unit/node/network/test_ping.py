@@ -19,13 +19,13 @@ def packet(icmp: bytes, options: bytes = b"") -> bytes:
 
 
 @pytest.mark.parametrize(("identifier", "sequence"), [(0, 0), (1, 2), (0xFFFF, 0xFFFF)])
-def test_requests_add_up(identifier: int, sequence: int) -> None:
+def test_an_echo_request_has_a_valid_checksum(identifier: int, sequence: int) -> None:
     """The checksum makes the ones' complement sum of the message all ones."""
     total = sum(struct.unpack("!4H", build_echo_request(identifier, sequence)))
     assert (total & 0xFFFF) + (total >> 16) == 0xFFFF
 
 
-def test_a_request_has_the_size_that_is_tried() -> None:
+def test_an_echo_request_has_the_probed_size() -> None:
     """With the 20 bytes of the IPv4 header; zeros do not change the checksum."""
     assert build_echo_request(1, 2, 1450) == build_echo_request(1, 2) + bytes(1450 - 28)
 
@@ -55,6 +55,6 @@ def test_usual_packet_sizes_are_tried() -> None:
     ],
     ids=["reply", "options", "anothers", "request", "short", "empty", "malformed"],
 )
-def test_who_answered(received: bytes, who: str) -> None:
+def test_only_replies_to_own_requests_are_accepted(received: bytes, who: str) -> None:
     """Only replies to our own requests count; anything else that arrives is passed over."""
     assert parse_echo_reply(received, 7)[0] == who

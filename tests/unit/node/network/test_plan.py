@@ -53,7 +53,7 @@ def commands(found: RepairPlan) -> list[str]:
     return [step.command for step in found.steps]
 
 
-def test_nothing_is_done_to_what_is_right() -> None:
+def test_a_correct_network_needs_no_steps() -> None:
     """A machine whose network is in order is left alone."""
     assert plan_network_repairs(CONFIG, RIGHT) == RepairPlan()
 
@@ -178,7 +178,7 @@ CASES: dict[str, tuple[ObservedNetwork, list[str]]] = {
 }  # fmt: skip
 
 
-def test_an_open_network_needs_no_way_past_docker() -> None:
+def test_an_open_network_needs_no_rules_to_bypass_docker() -> None:
     """Docker 28 and later leaves its containers to dray's filter, if the network says so."""
     for network in (
         replace(DOCKER, is_nat_unprotected=True),
@@ -191,7 +191,7 @@ def test_an_open_network_needs_no_way_past_docker() -> None:
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_one_fault_is_one_repair(case: str) -> None:
+def test_each_fault_gets_its_own_repair(case: str) -> None:
     """Each thing that is wrong is put right by its own steps, which say what is wrong."""
     observed, expected = CASES[case]
     found = plan_network_repairs(CONFIG, observed)
@@ -230,7 +230,7 @@ def test_a_tunnel_that_was_down_keeps_its_forwarding_table() -> None:
     ],
     ids=["port", "address", "form", "protocol", "hardware"],
 )
-def test_a_tunnel_of_another_form_is_made_anew(changed: dict[str, object]) -> None:
+def test_a_misconfigured_tunnel_is_recreated(changed: dict[str, object]) -> None:
     """With everything that belongs to it: the kernel drops it with the interface."""
     found = commands(plan_network_repairs(CONFIG, with_link("dray-vx", **changed)))
     assert found[:3] == [
@@ -240,7 +240,7 @@ def test_a_tunnel_of_another_form_is_made_anew(changed: dict[str, object]) -> No
 
 
 @pytest.mark.parametrize("flags", [{}, {"external": "false", "vnifilter": "false"}])
-def test_a_tunnel_is_ours_whatever_release_describes_it(flags: dict[str, str]) -> None:
+def test_the_tunnel_is_recognized_with_any_iproute2_release(flags: dict[str, str]) -> None:
     """From iproute2 6.4 on, flags that are off are said too."""
     assert (
         plan_network_repairs(CONFIG, with_link("dray-vx", link_options={**TUNNEL, **flags}))
@@ -248,7 +248,7 @@ def test_a_tunnel_is_ours_whatever_release_describes_it(flags: dict[str, str]) -
     )
 
 
-def test_a_machine_after_its_start() -> None:
+def test_after_boot_the_engine_network_is_created_first() -> None:
     """The engine's network first; everything else is planned once the bridge is there."""
     bare = ObservedNetwork({"eth0": LINKS["eth0"]}, ROUTES[:2], {}, is_nft_table_intact=False)
     assert [step.kind for step in plan_network_repairs(CONFIG, bare).steps] == [
@@ -267,7 +267,7 @@ def test_without_an_engine_the_rest_is_repaired() -> None:
     assert plan_network_repairs(CONFIG, running) == RepairPlan()
 
 
-def test_the_packet_size_follows_the_machines_interface() -> None:
+def test_the_tunnel_mtu_follows_the_host_interface() -> None:
     """A machine behind a smaller interface has a smaller tunnel; one in use keeps its network."""
     small = {**LINKS, "eth0": replace(LINKS["eth0"], mtu=1400)}
     found = plan_network_repairs(CONFIG, replace(RIGHT, links=small))
@@ -301,7 +301,7 @@ def test_the_packet_size_follows_the_machines_interface() -> None:
     ],
     ids=["mesh", "address", "route", "subnet-in-use", "name-taken"],
 )
-def test_what_a_person_has_to_do_first(
+def test_problems_that_need_an_operator_are_reported_without_changes(
     config: NetworkConfig, observed: ObservedNetwork, said: str
 ) -> None:
     """What dray cannot or must not put right is said, and nothing is touched."""
@@ -310,7 +310,7 @@ def test_what_a_person_has_to_do_first(
     assert said in "; ".join(found.blocking_problems)
 
 
-def test_a_change_of_peers_needs_no_look_at_the_machine() -> None:
+def test_a_peer_change_is_planned_without_inspecting_the_host() -> None:
     """One that moved, one that is gone and one that is new; the others are not touched."""
     own, two, three = CONFIG.peers
     moved = replace(two, address="192.0.2.9")
@@ -360,7 +360,7 @@ def test_a_low_path_mtu_is_in_the_route() -> None:
     assert f"{PEER_COMMAND} mtu lock 1350" in [step.command for step in steps]
 
 
-def test_any_other_change_needs_one() -> None:
+def test_an_address_or_subnet_change_needs_a_full_inspection() -> None:
     """A node that has another address or subnet is looked at as a whole."""
     for other in (replace(CONFIG, address="192.0.2.9"), replace(CONFIG, subnet="10.192.8.0/23")):
         assert plan_peer_changes(CONFIG, other) is None

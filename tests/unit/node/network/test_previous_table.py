@@ -1,4 +1,4 @@
-"""What is served of the previous daemon's table until gossip has told of everything."""
+"""The previous daemon's table keeps serving until gossip has caught up."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.unit.node.network.balancer_rig import (
 from tests.unit.node.network.builders import VIP, task_id
 
 
-def test_what_the_table_led_to_is_read() -> None:
+def test_backends_are_read_from_the_previous_table() -> None:
     """Every place of every key; one of which a place is missing is left out."""
     entries = PreviousTable(LISTING).entries()
     assert entries[NftEntry("vips", VIP)] == "goto vip_pick_4"
@@ -37,13 +37,13 @@ def test_what_the_table_led_to_is_read() -> None:
     assert not any(entry.set_name == "peers" for entry in entries)
 
 
-def test_what_cannot_be_read_is_left_out() -> None:
+def test_an_unreadable_previous_table_is_ignored() -> None:
     """A table of another form is as good as none."""
     for text in ("", "table ip dray {\n}\n", LISTING.replace("elements", "things"), "\tmap vips {"):
         assert PreviousTable(text).entries() == {}
 
 
-def test_clients_of_one_that_is_gone_are_spread_over_the_others() -> None:
+def test_clients_of_a_removed_backend_are_spread_over_the_others() -> None:
     """A service with session affinity keeps the number of its places."""
     earlier = PreviousTable(LISTING)
     assert earlier.drop_backends(lambda address: address == LOCAL)
@@ -54,7 +54,7 @@ def test_clients_of_one_that_is_gone_are_spread_over_the_others() -> None:
     assert entries[NftEntry("vips", VIP)] == "goto vip_pick_3"
 
 
-def test_a_start_serves_what_was_served_but_this_nodes_dead() -> None:
+def test_startup_keeps_previous_backends_except_dead_local_ones() -> None:
     """Before anything is heard, and also when a container starts meanwhile."""
     balancer, firewall = started()
     assert firewall.served() == sorted([LOCAL, REMOTE, UNHEARD])
@@ -68,7 +68,7 @@ def test_a_start_serves_what_was_served_but_this_nodes_dead() -> None:
     assert balancer.problems() == ()
 
 
-def test_a_container_of_this_node_that_ends_is_out_at_once() -> None:
+def test_an_exited_local_container_is_removed_at_once() -> None:
     """The earlier table must not lead to it, whatever gossip says or not."""
     balancer, firewall = started()
     balancer.set_task(TaskId(task_id(7)), None)
@@ -76,7 +76,7 @@ def test_a_container_of_this_node_that_ends_is_out_at_once() -> None:
     assert firewall.served() == sorted([REMOTE, UNHEARD])
 
 
-def test_what_this_node_publishes_counts_for_its_own_containers() -> None:
+def test_local_publications_override_the_previous_table() -> None:
     """One that runs no more but is still a task's is out when the node has said so."""
     balancer, firewall = started()
     store = FactStore()
@@ -86,7 +86,7 @@ def test_what_this_node_publishes_counts_for_its_own_containers() -> None:
     assert firewall.served() == sorted([REMOTE, UNHEARD])
 
 
-def test_a_service_that_gossip_tells_of_replaces_its_entries() -> None:
+def test_a_gossiped_service_replaces_its_previous_entries() -> None:
     """Usable endpoints do; last resorts wait until all was heard."""
     balancer, firewall = started()
     store = FactStore()
@@ -100,7 +100,7 @@ def test_a_service_that_gossip_tells_of_replaces_its_entries() -> None:
     assert firewall.served() == [REMOTE]
 
 
-def test_in_the_end_gossip_alone_counts() -> None:
+def test_after_the_handover_only_gossiped_backends_remain() -> None:
     """What nobody has told of is out, and connections to it are ended."""
     balancer, firewall = started()
     store = FactStore()

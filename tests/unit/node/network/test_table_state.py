@@ -41,7 +41,7 @@ def test_one_changed_endpoint_is_one_changed_element() -> None:
     ]
 
 
-def test_nothing_changed() -> None:
+def test_an_unchanged_table_writes_nothing() -> None:
     """What is as it was is not written again."""
     tables, nft = started()
     table = build_service_entries(facts(), [view(1)], [NodePort("tcp", "", 80, 80)], LAYOUT)
@@ -51,7 +51,7 @@ def test_nothing_changed() -> None:
     assert written(tables, nft) == ""
 
 
-def test_an_owner_that_goes_leaves_what_others_want() -> None:
+def test_a_shared_entry_stays_until_its_last_owner_is_removed() -> None:
     """An entry of two owners stays until both are gone."""
     tables, nft = started()
     shared = NftEntry("known", "10.192.4.1")
@@ -66,7 +66,7 @@ def test_an_owner_that_goes_leaves_what_others_want() -> None:
     assert tables.owners() == frozenset()
 
 
-def test_a_key_that_two_want() -> None:
+def test_a_contested_key_goes_to_the_lower_owner() -> None:
     """The lower owner is served, both are named, and the other one inherits."""
     tables, nft = started()
     key = NftEntry("pub_0", "tcp . 80")
@@ -92,7 +92,7 @@ def test_chains_of_networks_are_made_with_their_sets() -> None:
     assert nft.chains[chain][-1] == "goto refuse"
 
 
-def test_the_whole_table_is_written_anew() -> None:
+def test_a_full_rewrite_reaches_the_desired_table_from_any_state() -> None:
     """Whatever is there, one transaction leads to what is wanted, around other addresses too."""
     tables, nft = started()
     entries = build_service_entries(facts(affinity=True), [view(1), view(2)], [], LAYOUT).entries
@@ -108,7 +108,7 @@ def test_the_whole_table_is_written_anew() -> None:
     assert tables.layout == other
 
 
-def test_text_that_was_not_carried_out_is_written_again() -> None:
+def test_unapplied_changes_are_included_in_the_next_write() -> None:
     """Without `written` the same changes are in the next text, together with later ones."""
     tables, nft = started()
     tables.set_owner_entries("a", {NftEntry("known", "10.192.4.1"): ""})
@@ -120,7 +120,7 @@ def test_text_that_was_not_carried_out_is_written_again() -> None:
     assert "10.192.4.1" in text
 
 
-def test_long_lists_are_cut() -> None:
+def test_long_element_lists_are_split_across_commands() -> None:
     """A command names a bounded number of elements."""
     tables, nft = started()
     count = ELEMENTS_PER_COMMAND * 2 + 1

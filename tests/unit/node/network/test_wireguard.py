@@ -81,7 +81,7 @@ def test_a_moved_peer_gets_its_new_address():
     assert "AllowedIPs = 192.0.2.9/32\nEndpoint = 192.0.2.9:7410" in step.text
 
 
-def test_a_test_leaves_the_route_alone():
+def test_testing_a_new_key_leaves_the_route_unchanged():
     """The next key gets the other interface."""
     steps = plan(encryption=replace(STABLE, phase=EncryptionPhase.TESTING, next_key_number=4))
     assert steps[0].kind is WireGuardStepKind.CREATE_INTERFACE

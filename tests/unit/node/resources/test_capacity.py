@@ -32,7 +32,7 @@ def a_reading(at_s: float = 10.0, busy_s: float = 5.0) -> HostReading:
     return HostReading(at_s, 4, busy_s, 16 * GIB, 12 * GIB, 200, 32_768, DISK)
 
 
-def test_capacity_is_what_is_left_of_the_machine() -> None:
+def test_capacity_is_the_hosts_total_minus_the_reserve() -> None:
     """The reserve is never given to tasks; small machines keep at most a quarter back."""
     reserve = compute_system_reserve(a_reading())
     capacity = compute_capacity(a_reading(), reserve, 508)

@@ -10,7 +10,7 @@ NOW_UNIX_S = 1_700_000_000.0
 
 
 @pytest.mark.parametrize("off_s", [-3600.0, -3.0, 0.0, 1.5, 3.5, 86_400.0])
-def test_an_answer_shows_how_far_the_clock_is_off(off_s: float) -> None:
+def test_clock_skew_beyond_the_limit_is_reported(off_s: float) -> None:
     """Asked and answered within 0.2 s: only what is beyond the limit is told, with its size."""
     check = ClockSkewEstimator()
     check.add_sample(NOW_UNIX_S, at_s=100.2, asked_at_s=100.0)
@@ -22,7 +22,7 @@ def test_an_answer_shows_how_far_the_clock_is_off(off_s: float) -> None:
         assert check.estimate_skew_s(100.2, NOW_UNIX_S + off_s) == pytest.approx(off_s, abs=0.21)
 
 
-def test_a_slow_answer_is_no_fault_but_a_later_one_may_be() -> None:
+def test_a_slow_response_is_not_mistaken_for_clock_skew() -> None:
     """A leader that was busy for 30 s says little; the message that travelled least says most."""
     check = ClockSkewEstimator()
     check.add_sample(NOW_UNIX_S, at_s=130.0, asked_at_s=100.0)
@@ -34,7 +34,7 @@ def test_a_slow_answer_is_no_fault_but_a_later_one_may_be() -> None:
     )
 
 
-def test_a_clock_that_is_set_meanwhile_shows_without_a_message() -> None:
+def test_a_clock_step_is_detected_without_a_message() -> None:
     """The step is seen against the monotonic clock; setting it right ends the fault."""
     check = ClockSkewEstimator()
     check.add_sample(NOW_UNIX_S, at_s=100.0, asked_at_s=99.9)
@@ -43,7 +43,7 @@ def test_a_clock_that_is_set_meanwhile_shows_without_a_message() -> None:
     assert check.describe_skew(201.0, NOW_UNIX_S + 101.0) == ""
 
 
-def test_who_was_told_nothing_says_nothing() -> None:
+def test_no_leader_time_means_no_clock_fault() -> None:
     """No stream, or a scheduler that does not say its time: no fault."""
     check = ClockSkewEstimator()
     assert check.describe_skew(1.0, NOW_UNIX_S) == ""

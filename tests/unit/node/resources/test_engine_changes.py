@@ -14,7 +14,7 @@ ENGINE = EngineInfo(
 )
 
 
-async def test_each_change_that_a_hello_tells_opens_one_stream() -> None:
+async def test_an_engine_change_in_the_hello_reconnects_once() -> None:
     """A label counts, live-restore does not: faults tell of that."""
     clock, streams = ManualClock(), 0
     seen: list[EngineInfo | None] = [None]

@@ -75,12 +75,14 @@ async def test_without_the_tool_the_drivers_files_are_read(driver: Path) -> None
     assert found == GpuReading((Gpu(B, "Tesla T4"),))
 
 
-async def test_a_machine_without_the_driver_has_none(tmp_path: Path) -> None:
+async def test_a_host_without_the_driver_has_no_gpus(tmp_path: Path) -> None:
     """And that is no trouble."""
     assert await NvidiaGpus("no-such-tool", tmp_path / "absent").read() == GpuReading()
 
 
-async def test_a_tool_in_trouble_is_told_and_the_files_count(driver: Path, failing: str) -> None:
+async def test_a_failing_nvidia_smi_is_reported_and_driver_files_are_used(
+    driver: Path, failing: str
+) -> None:
     """Its words are kept; what the driver shows is still there."""
     found = await NvidiaGpus(failing, driver).read()
     assert found.gpus == (Gpu(B, "Tesla T4"),)

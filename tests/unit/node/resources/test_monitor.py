@@ -55,7 +55,7 @@ async def test_an_engine_whose_restart_would_end_containers_is_a_fault(
     assert told(faults) == {}
 
 
-async def test_an_engine_that_is_away_is_a_fault_and_no_more(
+async def test_an_unreachable_engine_is_a_fault_and_its_info_is_kept(
     engine: FakeEngine, tmp_path: Path
 ) -> None:
     """What was known of it stays; it is over when the engine answers."""
@@ -96,7 +96,7 @@ async def test_a_full_disk_of_images_is_a_fault_wherever_it_is(
     assert "free at /images" in told(faults)[FaultKind.DISK_FULL]
 
 
-async def test_what_a_task_uses_is_kept_by_its_slot(
+async def test_task_usage_is_recorded_per_slot(
     engine: FakeEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its traffic is that of a second, as CPU is; a new container begins at nothing."""

@@ -36,13 +36,15 @@ def found(*lines: str) -> dict[str, str]:
         ("nfsd", "nfsd", None),
     ],
 )
-def test_the_source_names_the_data(kind: str, source: str, export: str | None) -> None:
+def test_a_network_mount_is_identified_by_its_source(
+    kind: str, source: str, export: str | None
+) -> None:
     """A server that each machine calls its own is not the same one; other types tell too little."""
     line = f"30 22 0:50 / /srv rw,relatime shared:2 master:3 - {kind} {source} rw,vers=4.2"
     assert found(line) == ({} if export is None else {"/srv": export})
 
 
-def test_parts_of_an_export_and_spaces_in_paths() -> None:
+def test_export_subdirectories_and_spaces_in_paths_are_parsed() -> None:
     """A bind mount of a folder of it is that folder."""
     lines = (
         "30 22 0:50 / /srv rw - nfs4 files:/srv rw",
@@ -60,20 +62,20 @@ def test_local_mounts_below_are_named_and_hidden_ones_are_not() -> None:
     assert found(nfs, disk, "33 30 8:33 / /srv/files rw - ext4 /dev/sdc1 rw") == {}
 
 
-def test_the_list_is_bounded() -> None:
+def test_a_mount_with_too_many_submounts_counts_as_local() -> None:
     """One that has too much below it counts as local, whole."""
     many = [f"{n} 30 8:{n} / /a/{n} rw - ext4 /dev/sdb{n} rw" for n in range(100, 100 + MOUNTS_MAX)]
     first, other = ("30 22 0:50 / /a rw - nfs4 a:/ rw", "31 22 0:51 / /b rw - nfs4 b:/srv rw")
     assert found(first, *many, other) == {"/b": "nfs4 b:/srv"}
 
 
-def test_what_cannot_be_read_is_nothing() -> None:
+def test_a_malformed_mount_list_gives_no_mounts() -> None:
     """A short line, and a list without a root."""
     assert parse_network_mounts("") == ()
     assert parse_network_mounts("30 22 0:50 - nfs4 files:/srv rw\n") == ()
 
 
-def test_the_same_list_is_read_once() -> None:
+def test_an_unchanged_mount_list_is_parsed_once() -> None:
     """A machine with thousands of mounts is looked at every few seconds."""
     text = f"{ROOT}\n30 22 0:50 / /srv rw - nfs4 files:/srv rw\n"
     assert parse_network_mounts(text) is parse_network_mounts(str(text.encode(), "ascii"))

@@ -48,7 +48,9 @@ def group(folder: Path, files: dict[str, str], *, is_v2: bool) -> CgroupFiles:
 @pytest.mark.parametrize(
     ("files", "is_v2", "cpu_ns"), [(V1, False, 7_000_000_123), (V2, True, 7_000_000_000)]
 )
-def test_counters_are_read(tmp_path: Path, files: dict[str, str], is_v2: bool, cpu_ns: int) -> None:
+def test_cgroup_counters_are_read_without_reclaimable_cache(
+    tmp_path: Path, files: dict[str, str], is_v2: bool, cpu_ns: int
+) -> None:
     """Files that the kernel could drop at once do not count as memory in use."""
     found = read_task_counters(group(tmp_path, files, is_v2=is_v2), 1.0)
     assert found == TaskReading(1.0, cpu_ns, 4_000_000, 3, 0, 0, 4097, 8192)
@@ -62,7 +64,7 @@ def test_a_container_that_has_gone_has_no_counters(tmp_path: Path, name: str) ->
     assert read_task_counters(whole, 1.0) is None
 
 
-def test_a_kernel_that_counts_less_gives_less(tmp_path: Path) -> None:
+def test_missing_counters_do_not_hide_the_others(tmp_path: Path) -> None:
     """Without counters of processes and disks the others are read all the same."""
     some = group(tmp_path, V2, is_v2=True)
     (tmp_path / "pids").unlink()
@@ -82,7 +84,9 @@ def test_a_kernel_that_counts_less_gives_less(tmp_path: Path) -> None:
         ("root = [", "/var/lib/containerd"),
     ],
 )
-def test_where_containerd_keeps_images(tmp_path: Path, config: str | None, folder: str) -> None:
+def test_containerds_image_directory_is_read_from_its_config(
+    tmp_path: Path, config: str | None, folder: str
+) -> None:
     """Its configuration may say so; one that is broken is its own affair."""
     path = tmp_path / "config.toml"
     if config is not None:

@@ -30,7 +30,7 @@ def used_for(
     return end
 
 
-def test_a_minute_is_an_average_and_the_newest_has_not_ended() -> None:
+def test_usage_is_averaged_per_minute_including_the_current_one() -> None:
     """What the machine has received is the sum of its slots."""
     recent = UsageRecorder()
     end = used_for(
@@ -48,7 +48,7 @@ def test_a_minute_is_an_average_and_the_newest_has_not_ended() -> None:
     assert not recent.query_history(UsageQuery()).slots
 
 
-def test_what_has_ended_is_kept_for_an_hour() -> None:
+def test_usage_of_an_exited_task_is_kept_for_an_hour() -> None:
     """A new task of the slot goes on where the last one ended."""
     recent = UsageRecorder()
     end = used_for(recent, 0, 1, {WEB: UsageSample(500)})
@@ -59,7 +59,7 @@ def test_what_has_ended_is_kept_for_an_hour() -> None:
     assert not recent.query_history(UsageQuery("shop")).slots
 
 
-def test_pauses_are_gaps() -> None:
+def test_missed_samples_leave_gaps() -> None:
     """The daemon may have been late, or the machine asleep."""
     recent = UsageRecorder()
     recent.record_sample(0.0, MACHINE, {})
@@ -79,7 +79,7 @@ def test_numbers_are_exact_to_a_thousandth(number: int) -> None:
     assert number > 2_048 or kept == number
 
 
-def test_what_cannot_be_is_nothing() -> None:
+def test_out_of_range_readings_are_clamped() -> None:
     """The daemon goes on, whatever the kernel's counters say."""
     recent = UsageRecorder()
     used_for(recent, 0, 1, {WEB: UsageSample(-5, 1 << 45)})

@@ -96,7 +96,7 @@ HANDLED_ELSEWHERE = {
 @pytest.mark.parametrize(
     "row", [pytest.param(row, id=f"{n}-{row.path}") for n, row in enumerate(ROWS)]
 )
-def test_a_field_is_told_or_refused(row: Row) -> None:
+def test_each_field_is_sent_to_the_engine_or_refused(row: Row) -> None:
     """Each row's value stands where the Engine API wants it, or is refused with its name."""
     found = made(row)
     if not row.where:
@@ -130,7 +130,7 @@ def _request_paths() -> Iterator[str]:
         yield from _walk(PARTS[path], f"{path}.") if path in PARTS else [path]
 
 
-def test_no_field_is_forgotten() -> None:
+def test_the_test_table_covers_every_request_field() -> None:
     """Every field of the request has a row, or is honoured by somebody who is named."""
     paths = set(_request_paths())
     assert len(paths) > 90
@@ -139,7 +139,7 @@ def test_no_field_is_forgotten() -> None:
     assert set(HANDLED_ELSEWHERE) <= paths
 
 
-def test_what_is_honoured_elsewhere_changes_nothing_here() -> None:
+def test_pull_policy_and_hooks_do_not_affect_the_create_request() -> None:
     """Pull policy and hooks are not part of the create call."""
     plain = made(Row("", {}, (), ""))
     image = dataclasses.replace(IMAGE, pull_policy=PullPolicy.REFRESH, pull_refresh_after_s=5.0)
@@ -147,7 +147,7 @@ def test_what_is_honoured_elsewhere_changes_nothing_here() -> None:
     assert made(Row("", {"image": image, "post_start": hook, "pre_stop": hook}, (), "")) == plain
 
 
-def test_an_empty_spec_says_only_what_dray_decides() -> None:
+def test_an_empty_spec_sends_only_identity_and_restart_policy() -> None:
     """Nothing is told that the file did not say, but for identity and Docker's restart policy."""
     found = made(Row("", {}, (), ""))
     assert found == CreateBody(
@@ -176,7 +176,7 @@ def test_an_empty_spec_says_only_what_dray_decides() -> None:
 
 
 @pytest.mark.parametrize(("cpus", "nano_cpus"), [(0, 4e9), (2, None), (4, 4e9), (8, 4e9)])
-def test_more_processors_than_there_are_is_no_limit(cpus: int, nano_cpus: float | None) -> None:
+def test_a_cpu_limit_above_the_hosts_cores_is_dropped(cpus: int, nano_cpus: float | None) -> None:
     """The engine refuses such a limit, and a file is written for machines of several sizes."""
     spec = ContainerSpec(IMAGE, limits=ResourceLimits(cpu_millis=4_000))
     found = build_create_body(ContainerRequest("name", IDENTITY, spec), cpus=cpus)
@@ -184,7 +184,7 @@ def test_more_processors_than_there_are_is_no_limit(cpus: int, nano_cpus: float 
     assert found.body["HostConfig"].get("NanoCpus") == nano_cpus  # type: ignore[union-attr]
 
 
-def test_the_platform_goes_beside_the_body() -> None:
+def test_the_platform_is_a_query_parameter() -> None:
     """The platform is part of the query, not of the body."""
     found = made(Row("", {"image": ImageOptions("web", "linux/arm64")}, (), ""))
     assert isinstance(found, CreateBody)
@@ -201,7 +201,7 @@ def test_all_problems_are_named_at_once() -> None:
     assert "pid: service:a" in found.message
 
 
-def test_two_mounts_of_one_place_are_refused() -> None:
+def test_two_mounts_on_one_target_are_refused() -> None:
     """Docker keeps only one tmpfs a path, so a second one would be dropped."""
     twice = (Mount(TMPFS, "", "/d"), Mount(TMPFS, "", "/d/"))
     found = made(Row("", {"mounts": twice}, (), ""))
@@ -217,7 +217,7 @@ def test_the_image_entrypoint_is_needed_only_to_clear_the_command() -> None:
     assert not needs_image_entrypoint(ContainerSpec(IMAGE))
 
 
-def test_named_volumes_are_needed_once() -> None:
+def test_only_named_volumes_are_required_each_once() -> None:
     """Anonymous volumes and other mounts need not exist."""
     mounts = (
         Mount(VOLUME, "b", "/1"),
@@ -229,14 +229,14 @@ def test_named_volumes_are_needed_once() -> None:
     assert list_required_volumes(ContainerSpec(IMAGE, mounts=mounts)) == ("b", "a")
 
 
-def test_identity_survives_its_labels() -> None:
+def test_identity_round_trips_through_labels() -> None:
     """What is written into labels is read out again."""
     assert identity_from_labels({**build_identity_labels(IDENTITY), "other": "x"}) == IDENTITY
 
 
 @pytest.mark.parametrize("name", sorted(build_identity_labels(IDENTITY)))
 @pytest.mark.parametrize("value", [None, "", "0", "-1", "x", "²"])
-def test_incomplete_labels_are_nobodys(name: str, value: str | None) -> None:
+def test_incomplete_labels_give_no_identity(name: str, value: str | None) -> None:
     """A container whose labels lack something, or say nonsense, is not one of dray's."""
     labels = build_identity_labels(IDENTITY)
     if value is None:

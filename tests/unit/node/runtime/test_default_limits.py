@@ -22,7 +22,9 @@ from tests.unit.node.agent.rig import a_work
         ("", "", 4_096),
     ],
 )
-def test_the_default_follows_the_kernel_s_lower_limit(tmp_path, pid_max, threads_max, expected):
+def test_the_default_pid_limit_follows_the_kernels_lower_limit(
+    tmp_path, pid_max, threads_max, expected
+):
     """A small node, or one whose limits cannot be read, gets the minimum."""
     (tmp_path / "pid_max").write_text(f"{pid_max}\n")
     (tmp_path / "threads-max").write_text(f"{threads_max}\n")
@@ -30,7 +32,7 @@ def test_the_default_follows_the_kernel_s_lower_limit(tmp_path, pid_max, threads
 
 
 @pytest.mark.parametrize(("own", "sent"), [(None, 8_192), (-1, -1), (50, 50), (99_999, 99_999)])
-def test_a_service_s_own_limit_wins(own, sent):
+def test_a_services_own_pid_limit_wins(own, sent):
     """Also -1, which lifts it."""
     work = replace(a_work(), spec_entry=an_entry(limits=ResourceLimits(pids=own)))
     request = build_container_request(work, ContainerNetwork("none"), mounts=(), shared={})

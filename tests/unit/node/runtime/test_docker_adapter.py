@@ -13,7 +13,7 @@ from dray.node.runtime.docker.client import EngineApiError, EngineClient
 
 
 @pytest.mark.parametrize(("cores", "calls"), [(1, 3), (2, 3), (3, 4), (4, 5), (11, 12), (64, 12)])
-def test_starts_at_once_go_by_the_cores(cores: int, calls: int) -> None:
+def test_concurrent_starts_are_limited_by_core_count(cores: int, calls: int) -> None:
     """One for each core and one to spare, within limits."""
     assert concurrent_start_limit(cores) == calls
 
@@ -34,7 +34,7 @@ async def test_a_few_starts_that_hang_hold_up_no_other(monkeypatch: pytest.Monke
     await runtime.close()
 
 
-async def test_an_upgraded_engine_is_spoken_to_in_its_new_version(
+async def test_the_api_version_is_renegotiated_after_an_engine_upgrade(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Docker 29 refuses what was agreed with 20.10; that is no fault of whom the call is about."""

@@ -145,7 +145,7 @@ CONTAINERD_SAID = (
 
 
 @pytest.mark.parametrize(("status", "text", "refusal", "retryable"), SAID)
-def test_a_sentence_about_a_container(
+def test_container_errors_are_classified_by_their_message(
     status: int, text: str, refusal: RefusalKind, retryable: bool
 ) -> None:
     """The kind of no, and whether it may pass by itself, follow from the engine's sentence."""
@@ -154,7 +154,7 @@ def test_a_sentence_about_a_container(
 
 
 @pytest.mark.parametrize(("status", "text", "refusal", "retryable"), [*PULL_SAID, *CONTAINERD_SAID])
-def test_a_sentence_about_a_pull(
+def test_pull_errors_are_classified_by_their_message(
     status: int, text: str, refusal: RefusalKind, retryable: bool
 ) -> None:
     """What registries say is told apart: not there, not allowed, not reached."""

@@ -36,32 +36,32 @@ async def test_bodies_end_as_their_headers_say() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"3\r\nab", b"3\r\nabc\r\n", b"3"])
-async def test_a_body_that_breaks_off_is_no_end(data: bytes) -> None:
+async def test_a_truncated_chunked_body_is_an_error(data: bytes) -> None:
     """A chunked body without its last chunk is a broken connection, not an end."""
     with pytest.raises(Unavailable):
         await body(stream(data, headers={"transfer-encoding": "chunked"}))
 
 
-async def test_a_chunk_without_size_is_misbehaviour() -> None:
+async def test_a_chunk_without_a_size_is_a_protocol_error() -> None:
     """What is not HTTP is not guessed at."""
     with pytest.raises(PeerMisbehaved):
         await body(stream(b"x\r\n", headers={"transfer-encoding": "chunked"}))
 
 
-async def test_lines_are_found_over_pieces() -> None:
+async def test_lines_are_reassembled_across_chunks() -> None:
     """Lines come whole, however they were cut; the last one may lack its end."""
     chunked = {"transfer-encoding": "chunked"}
     found = stream(b"2\r\na\n\r\n3\r\nbb\n\r\n1\r\nc\r\n0\r\n\r\n", headers=chunked)
     assert [await found.read_line() for _ in range(4)] == [b"a\n", b"bb\n", b"c", b""]
 
 
-async def test_a_line_has_a_limit() -> None:
+async def test_an_overlong_line_is_a_protocol_error() -> None:
     """A line that never ends is given up."""
     with pytest.raises(PeerMisbehaved):
         await stream(b"x" * 5000).read_line(bytes_max=1000)
 
 
-async def test_reading_can_be_mixed() -> None:
+async def test_exact_reads_peeks_and_line_reads_share_one_buffer() -> None:
     """Parts, peeks and lines take from one buffer in order."""
     found = stream(b"abcdef\nrest")
     assert await found.read_exactly(2) == b"ab"
@@ -100,7 +100,7 @@ async def test_a_huge_message_comes_in_parts() -> None:
     assert b"".join(line.data for line in found) == message
 
 
-async def test_nonsense_in_logs_is_misbehaviour() -> None:
+async def test_a_malformed_log_frame_is_a_protocol_error() -> None:
     """A frame of no known stream, or a line without a time, is not guessed at."""
     for data in (frame(7, STAMPS[0] + b"a\n"), frame(1, b"no time\n")):
         with pytest.raises(PeerMisbehaved):
@@ -147,7 +147,7 @@ async def test_since_is_exclusive_and_until_inclusive() -> None:
 
 
 @pytest.mark.parametrize(("size", "is_taken"), [(20, True), (21, False)])
-async def test_an_answer_has_a_limit(
+async def test_an_oversized_response_is_refused(
     monkeypatch: pytest.MonkeyPatch, size: int, *, is_taken: bool
 ) -> None:
     """A larger one is refused for its size, not read in part and taken for broken JSON."""

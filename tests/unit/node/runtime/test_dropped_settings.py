@@ -35,7 +35,7 @@ WARNINGS = (
 
 
 @pytest.mark.parametrize(("warning", "key"), WARNINGS)
-def test_a_dropped_setting_has_its_name(warning: str, key: str) -> None:
+def test_an_engine_warning_maps_to_its_compose_key(warning: str, key: str) -> None:
     """Each sentence is about one key."""
     limits = ResourceLimits(memory_bytes=2**30, memory_swap_bytes=2**31, pids=9)
     assert find_dropped_settings([warning], limits) == (key,)
@@ -51,12 +51,12 @@ def test_a_dropped_setting_has_its_name(warning: str, key: str) -> None:
         "the system running out of resources.",
     ],
 )
-def test_what_nobody_asked_for_is_not_missed(warning: str) -> None:
+def test_a_warning_about_an_unrequested_setting_is_ignored(warning: str) -> None:
     """With a memory limit alone the engine would limit swap by itself."""
     assert find_dropped_settings([warning], ResourceLimits(memory_bytes=2**30)) == ()
 
 
-def test_what_a_machine_cannot_limit_is_a_fact_of_it() -> None:
+def test_unsupported_limits_are_reported_as_host_properties() -> None:
     """As on a Raspberry Pi whose kernel starts without the memory controller."""
     told = {
         "ServerVersion": "28.5.2",

@@ -62,7 +62,7 @@ class Engine:
         await asyncio.sleep(0)
 
 
-async def test_a_listener_hears_its_container_and_what_concerns_all() -> None:
+async def test_a_listener_gets_its_containers_events_and_global_ones() -> None:
     """Events of other containers are left out; those without a container are for everybody."""
     own, every = EventListener("a"), EventListener("")
     for listener in (own, every):
@@ -73,7 +73,7 @@ async def test_a_listener_hears_its_container_and_what_concerns_all() -> None:
     assert [e.container_id async for e in every] == ["a", "b", ""]
 
 
-async def test_a_slow_listener_is_told_to_look_again() -> None:
+async def test_a_slow_listener_gets_a_reconnected_event() -> None:
     """A full backlog is given up for one RECONNECTED; what comes after it is kept."""
     listener = EventListener("")
     for _ in range(BACKLOG_EVENTS_MAX + 1):
@@ -84,7 +84,7 @@ async def test_a_slow_listener_is_told_to_look_again() -> None:
     assert found == [(RuntimeEventKind.RECONNECTED, ""), (DIED, "new")]
 
 
-async def test_one_stream_serves_all_and_ends_with_the_last() -> None:
+async def test_listeners_share_one_stream_that_closes_with_the_last() -> None:
     """The stream is open exactly while somebody listens."""
     engine = Engine()
     async with engine.hub.listen("a") as first:
@@ -117,7 +117,7 @@ async def test_a_lost_stream_is_opened_again_with_growing_pauses() -> None:
     assert engine.opened == engine.closed == 2
 
 
-async def test_an_engine_that_is_away_cannot_be_listened_to() -> None:
+async def test_subscribing_to_an_unreachable_engine_fails() -> None:
     """The first listener is told so, and nothing stays behind."""
     engine = Engine()
     engine.is_away = True
@@ -130,7 +130,7 @@ async def test_an_engine_that_is_away_cannot_be_listened_to() -> None:
         assert await listener.next() == event("a")
 
 
-async def test_nonsense_is_a_lost_stream() -> None:
+async def test_invalid_json_reopens_the_stream() -> None:
     """What is not JSON ends the stream, which is opened again."""
     engine = Engine()
     async with engine.hub.listen() as listener:
@@ -140,7 +140,7 @@ async def test_nonsense_is_a_lost_stream() -> None:
         assert found.kind is RuntimeEventKind.RECONNECTED
 
 
-async def test_a_bug_reaches_the_listeners() -> None:
+async def test_a_reader_exception_reaches_the_listeners() -> None:
     """An event that breaks the reader is not swallowed: who listens gets the error."""
     engine = Engine()
     async with engine.hub.listen() as listener:

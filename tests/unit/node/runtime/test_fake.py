@@ -86,7 +86,7 @@ async def test_a_container_can_be_ended_and_killed_for_memory() -> None:
     assert (found.exit_code, found.oom_killed) == (137, True)
 
 
-async def test_health_can_flip() -> None:
+async def test_a_health_change_emits_an_event() -> None:
     """A change of health is an event, and is seen."""
     fake = engine()
     runtime = FakeRuntime(fake)
@@ -193,7 +193,7 @@ async def test_an_address_serves_one_running_container() -> None:
     assert (await seen(runtime, made.container_id)).ipv4_address == "10.0.0.2"
 
 
-async def test_programs_take_their_time() -> None:
+async def test_a_fake_program_exits_after_its_scripted_duration() -> None:
     """A program ends after its seconds of the loop's time."""
     fake = engine()
     fake.default_program = FakeProgram(exit_code=9, runs_s=0.02)

@@ -29,7 +29,7 @@ def seen(cache: InspectCache, what: Container) -> None:
     cache.store(cache.current_sequence(), 10.0, what)
 
 
-def test_an_answer_is_taken_while_it_is_young() -> None:
+def test_a_cached_response_is_used_within_its_max_age() -> None:
     """How old it may be is said by whoever takes it."""
     cache = InspectCache()
     assert cache.get_if_fresh("a", 0.0) is None
@@ -41,7 +41,7 @@ def test_an_answer_is_taken_while_it_is_young() -> None:
 
 @pytest.mark.parametrize("kind", CHANGES)
 @pytest.mark.parametrize("is_under_way", [False, True])
-def test_what_happens_to_a_container_ends_what_was_said_of_it(
+def test_a_container_event_invalidates_its_cached_response(
     kind: RuntimeEventKind, is_under_way: bool
 ) -> None:
     """Whether the event comes after the answer or while it is under way; others' events do not."""
@@ -60,7 +60,7 @@ def test_what_happens_to_a_container_ends_what_was_said_of_it(
 
 
 @pytest.mark.parametrize("kind", [K.CREATED, K.STARTED])
-def test_a_start_is_no_news_of_what_runs(kind: RuntimeEventKind) -> None:
+def test_a_start_event_keeps_a_cached_running_state(kind: RuntimeEventKind) -> None:
     """The event of a start comes after the answer to it; of what does not run yet it is news."""
     cache = InspectCache()
     seen(cache, container())
@@ -71,7 +71,7 @@ def test_a_start_is_no_news_of_what_runs(kind: RuntimeEventKind) -> None:
     assert cache.get_if_fresh("a", 0.0) is None
 
 
-def test_who_was_deaf_knows_nothing() -> None:
+def test_lost_events_invalidate_the_whole_cache() -> None:
     """Neither what was said before events were lost, nor what was asked before, holds."""
     cache = InspectCache()
     seen(cache, container())
@@ -84,7 +84,7 @@ def test_who_was_deaf_knows_nothing() -> None:
     assert cache.get_if_fresh("a", 0.0) == container()
 
 
-def test_only_so_many_are_kept() -> None:
+def test_the_oldest_cached_responses_are_evicted() -> None:
     """The oldest answers go, and an answer that took very long is not trusted."""
     cache = InspectCache()
     for number in range(CACHED_CONTAINERS_MAX + 1):

@@ -37,7 +37,7 @@ def test_the_end_of_long_output_is_kept() -> None:
     assert words.endswith("x no table")
 
 
-def test_what_the_engine_says_of_a_check_keeps_its_begin() -> None:
+def test_an_engine_health_message_keeps_its_beginning() -> None:
     """It says first what was wrong, and then what the check wrote until then."""
     why = describe_check_failure(-1, "Health check exceeded timeout (3s): " + "x" * 4_096)
     assert why.startswith("Health check exceeded timeout (3s): xxx")

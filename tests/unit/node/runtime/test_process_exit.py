@@ -30,7 +30,7 @@ def own_group() -> str:
 
 
 @pytest.mark.parametrize("is_its", [True, False], ids=["its-group", "another-group"])
-async def test_the_end_is_noticed(is_its: bool) -> None:
+async def test_the_exit_of_a_containers_process_is_detected(is_its: bool) -> None:
     """The kernel tells of a process in the container's group; another one is not believed."""
     group = await asyncio.to_thread(own_group) if is_its else "f" * 64
     process = await asyncio.create_subprocess_exec(
@@ -48,7 +48,7 @@ async def test_the_end_is_noticed(is_its: bool) -> None:
 
 
 @pytest.mark.parametrize("process_id", [0, 2**22 + 1], ids=["none", "no-such"])
-async def test_nothing_to_notice(process_id: int) -> None:
+async def test_a_missing_process_falls_back_to_waiting(process_id: int) -> None:
     """A container without a process, or whose process is gone by then, is just waited for."""
     noticed = asyncio.Event()
     async with watch_process_exit(process_id, "f" * 64, noticed.set):

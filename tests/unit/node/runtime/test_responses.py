@@ -51,7 +51,7 @@ def inspected(**state: Any) -> dict[str, Any]:
     }
 
 
-def test_a_running_container_is_read() -> None:
+def test_a_running_containers_inspect_response_is_parsed() -> None:
     """All that the port shows of a running container."""
     found = container_from_inspect(inspected(Health={"Status": "healthy"}))
     assert found.name == "web.1"
@@ -88,7 +88,7 @@ AWAY = 'connection error: desc = "transport: Error while dialing": unavailable'
         "paused",
     ],
 )
-def test_checks_that_the_engine_could_not_run_say_nothing(
+def test_health_checks_that_could_not_run_are_ignored(
     results: list[tuple[int, str]], health: Health
 ) -> None:
     """Without containerd every check fails: no container is ill for that."""
@@ -98,7 +98,7 @@ def test_checks_that_the_engine_could_not_run_say_nothing(
     assert not found.check_failure or health is Health.UNHEALTHY
 
 
-def test_a_failed_check_is_told_with_its_output() -> None:
+def test_a_failed_check_is_reported_with_its_output() -> None:
     """Of the last one that the engine could run."""
     log = [{"ExitCode": 22, "Output": "HTTP 502\n"}, {"ExitCode": -1, "Output": AWAY}]
     found = container_from_inspect(inspected(Health={"Status": "unhealthy", "Log": log}))
@@ -116,7 +116,7 @@ def test_a_failed_check_is_told_with_its_output() -> None:
         ("", Health.NONE),
     ],
 )
-def test_a_list_says_what_the_check_says(status: str, health: Health) -> None:
+def test_health_is_parsed_from_the_container_list_status(status: str, health: Health) -> None:
     """The words that the engine has for people are read."""
     assert health_from_list_entry({"Status": status}) is health
 
@@ -138,7 +138,7 @@ def test_every_status_has_a_state(status: str, state: ContainerState, code: int 
 
 
 @pytest.mark.parametrize("status", ["removing", "dead"])
-def test_what_never_ran_has_no_exit_status(status: str) -> None:
+def test_a_container_that_never_ran_has_no_exit_status(status: str) -> None:
     """A container that is removed before it was started has not completed with 0."""
     found = container_from_inspect(inspected(Status=status, ExitCode=0, StartedAt=NEVER))
     assert (found.state, found.exit_code) == (ContainerState.CREATED, None)
@@ -219,12 +219,12 @@ def test_usage_is_the_working_set(cache_name: str) -> None:
     assert (found.block_read_bytes, found.block_write_bytes) == (11, 7)
 
 
-def test_usage_of_what_does_not_run_is_none() -> None:
+def test_a_stopped_container_has_no_usage() -> None:
     """The engine answers zeros and its zero time for a container that has ended."""
     assert usage_from_stats("abc", {"read": NEVER, "cpu_stats": {}}) is None
 
 
-def test_the_machine_is_named_as_images_name_it() -> None:
+def test_the_engine_architecture_uses_image_platform_names() -> None:
     """`x86_64` is `amd64`; an engine that does not tell its cgroup version has the first."""
     told = {
         "ServerVersion": "20.10.24",
@@ -282,7 +282,9 @@ def test_progress_is_summed_over_layers() -> None:
         (None, None, False),
     ],
 )
-def test_where_images_are(driver: object, address: str | None, is_elsewhere: bool) -> None:
+def test_the_containerd_image_store_is_detected(
+    driver: object, address: str | None, is_elsewhere: bool
+) -> None:
     """The machine's containerd has a folder of its own."""
     told = {
         "ServerVersion": "28.5.2",

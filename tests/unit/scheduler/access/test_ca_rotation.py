@@ -51,7 +51,7 @@ def test_a_new_authority_signs_when_all_schedulers_know_it() -> None:
     )
 
 
-def test_the_older_ones_go_when_it_signs() -> None:
+def test_older_cas_retire_only_once_the_new_one_signs() -> None:
     """Not before, whatever is asked for; repeating it is harmless."""
     made = rotation.add_signing_ca(stored(), SECOND, OF_STORE, at(1_000.0)).snapshot_after
     with pytest.raises(FailedPrecondition, match="does not sign yet") as early:
@@ -65,7 +65,7 @@ def test_the_older_ones_go_when_it_signs() -> None:
     )
 
 
-def test_there_is_a_limit() -> None:
+def test_more_than_eight_cas_are_refused() -> None:
     """Each one is checked at every handshake."""
     many = replace(stored(), authority=AuthorityRecord((FIRST,) * 8))
     with pytest.raises(FailedPrecondition, match="8 CAs already"):

@@ -26,7 +26,7 @@ BEGAN_S = 1_700_000_000.0
     [(CERTIFICATE_VALIDITY_S, SERVER_RENEWAL_INTERVAL_S), (60.0, 20.0)],
     ids=["usual", "short-lived"],
 )
-def test_a_scheduler_renews_its_own(life_s: float, renewed_s: float) -> None:
+def test_a_scheduler_renews_its_own_certificate(life_s: float, renewed_s: float) -> None:
     """Once a day, or as soon as a third of a shorter life is over; both sides show the new one."""
     now_s = BEGAN_S
     sealer = Sealer(b"s" * KEY_BYTES, secrets.token_bytes)
@@ -42,7 +42,7 @@ def test_a_scheduler_renews_its_own(life_s: float, renewed_s: float) -> None:
 
 
 @pytest.mark.parametrize("error_days", [70, 4_000, -70, -4_000])
-def test_its_certificate_is_valid_once_the_clock_is_corrected(error_days: int) -> None:
+def test_the_certificate_is_replaced_once_the_clock_is_corrected(error_days: int) -> None:
     """The one that it made while the clock was wrong is replaced at once."""
     now_s = BEGAN_S
     sealer = Sealer(b"s" * KEY_BYTES, secrets.token_bytes)

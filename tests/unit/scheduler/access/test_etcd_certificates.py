@@ -112,7 +112,7 @@ async def following(files: TlsFiles, shown: list[Tls], answering: list[bool]) ->
         await asyncio.wait(tasks)
 
 
-async def test_etcd_goes_on_until_the_old_authority_ends(
+async def test_etcd_restarts_only_when_the_old_ca_is_retired(
     files: TlsFiles, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Then it starts again, once, as soon as all servers answer."""

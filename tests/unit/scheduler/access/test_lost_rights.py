@@ -23,7 +23,7 @@ def parse_user(text):
         ("tenant shop-*", "tenant shop*"),
     ],
 )
-def test_rights_are_lost_in_one_direction_only(less, more):
+def test_only_a_demotion_counts_as_lost_rights(less, more):
     """A promotion, or a change of something else, leaves streams open."""
     assert has_lost_rights(parse_user(more), parse_user(less))
     assert not has_lost_rights(parse_user(less), parse_user(more))

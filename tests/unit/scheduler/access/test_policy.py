@@ -76,7 +76,7 @@ def allow(snapshot, *items):
         (model.IngressRoute("a.test", 80, headers=(("A", '{"a": "{http.request.host}"}'),)), None),
     ],
 )
-def test_values_are_judged(part, expected):
+def test_each_unsafe_value_needs_an_allowance_or_is_forbidden(part, expected):
     """Including those that the Compose loader would refuse or normalize."""
     needs = find_needs(part, "shop", "part")
     assert {need.text if need.is_allowable else NEVER for need in needs} == {expected} - {None}
@@ -132,7 +132,7 @@ def test_a_removed_user_is_not_taken_for_an_unrestricted_one():
         apply(EMPTY, replace(BY_ANN, user="gone"), build_service(security=PRIVILEGED))
 
 
-def test_an_admins_privileged_service_is_out_of_reach():
+def test_a_tenant_cannot_change_an_admins_privileged_service():
     """The rest of the project stays the tenant's."""
     agent = build_service(
         "agent", security=PRIVILEGED, configs=(model.FileMount("run", "/run.sh"),)
@@ -156,7 +156,7 @@ def test_an_admins_privileged_service_is_out_of_reach():
             change()
 
 
-def test_an_admins_host_volume_is_out_of_reach():
+def test_a_tenant_cannot_use_an_admins_host_volume():
     """Also if the tenant declares it again without its options."""
     volume = VolumeSpec("data", "shop_data", driver_opts=(("device", "/srv"), ("o", "bind")))
     store = apply(EMPTY, BY_ROOT, a_service(), volumes=(volume,))

@@ -52,7 +52,7 @@ def told(snapshot: Snapshot, *holders: SchedulerId) -> Snapshot:
     return replace(snapshot, sealing=replace(snapshot.sealing, holders=holders))
 
 
-def test_each_step_leaves_everything_readable() -> None:
+def test_secrets_stay_readable_after_each_rotation_step() -> None:
     """Whatever a scheduler had in its file at a power cut, it opens what was sealed until then."""
     by_old, by_new = sealer(OLD).seal(SECRET), sealer(NEW).seal(SECRET)
     made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
@@ -85,7 +85,7 @@ def test_each_step_leaves_everything_readable() -> None:
         resolve_keys(last.sealing, OLD)
 
 
-def test_a_key_that_was_replaced_by_hand_has_values_left() -> None:
+def test_a_manually_replaced_key_leaves_values_to_reencrypt() -> None:
     """The first in the file counts; nothing is in the store about it."""
     record = initial_sealing_record(sealer(NEW, OLD))
     assert values_with_old_key(stored(OLD), record) == ("secret",)
@@ -96,7 +96,7 @@ def test_a_key_that_was_replaced_by_hand_has_values_left() -> None:
     )
 
 
-def test_one_who_was_away_for_several_replacements_opens_the_chain() -> None:
+def test_a_scheduler_that_missed_rotations_decrypts_the_key_chain() -> None:
     """Each key is sealed with the one before it."""
     made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
     record = activate_newest_key(told(made, ONE, TWO))
@@ -106,7 +106,7 @@ def test_one_who_was_away_for_several_replacements_opens_the_chain() -> None:
     assert resolve_keys(record, OLD) == NEWEST + NEW + OLD
 
 
-def test_a_replacement_waits_for_the_one_before() -> None:
+def test_a_key_rotation_waits_for_the_previous_one() -> None:
     """Else a scheduler could be left without a key that is needed."""
     made = rotate_key(stored(OLD), sealer(OLD), NEW, CALL).snapshot_after
     for snapshot, said in (

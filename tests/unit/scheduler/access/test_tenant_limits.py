@@ -146,7 +146,7 @@ def test_a_tenant_takes_half_of_the_certificates():
 
 
 @pytest.mark.parametrize("port", [7400, 7407, 7411])
-def test_a_tenant_gets_none_of_dray_s_ports(port):
+def test_a_tenant_cannot_publish_drays_own_ports(port):
     """Nor does an allowance give it one."""
     store = replace(EMPTY, users={**EMPTY.users, "ann": replace(ANN, allowed=("port=*",))})
     with pytest.raises(PermissionDenied, match="belongs to the cluster"):

@@ -47,7 +47,7 @@ def replicas(draft: Draft) -> int:
     return draft.snapshot_after.services[a_key()].spec.mode.replicas
 
 
-def test_the_same_file_changes_nothing() -> None:
+def test_reapplying_a_file_keeps_the_autoscaled_count() -> None:
     """Though it says one replica, and seven run."""
     draft = applied(a_store(7), a_service(dray=SCALED))
     assert [each.kind for each in draft.reply.services] == [ChangeKind.UNCHANGED]
@@ -64,7 +64,7 @@ def test_the_same_file_changes_nothing() -> None:
     ],
     ids=["kept", "lower bounds", "higher bounds", "was off", "switched off"],
 )
-def test_a_new_file_goes_on_with_what_runs(
+def test_a_changed_file_keeps_the_current_count_within_its_bounds(
     running: int, asked: int, bounds: tuple[int, int], expected: int
 ) -> None:
     """Within its bounds; a service without replicas is off."""
@@ -74,7 +74,7 @@ def test_a_new_file_goes_on_with_what_runs(
     assert replicas(applied(a_store(running, ServiceExtensions()), service)) == expected
 
 
-def test_an_older_revision_comes_back_with_what_runs() -> None:
+def test_a_revert_keeps_the_current_replica_count() -> None:
     """It had three replicas, and the load of today needs seven."""
     draft = revert_service(a_store(7), "shop", "web", 1, CALL)
     assert draft.snapshot_after.services[a_key()].spec.task.container.image.reference == "web:0"

@@ -64,7 +64,7 @@ def test_a_job_that_has_failed_is_run_again(exit_code: int, is_failed: bool) -> 
     assert has_failed_rollout_or_job(snapshot, a_key()) is is_failed
 
 
-def test_what_is_stored_goes_on_to_work() -> None:
+def test_a_stored_spec_can_be_reverted_to_despite_newer_rules() -> None:
     """A network with an option that was refused later can still be reverted to, not be applied."""
     network = NetworkSpec(
         "back", "shop_back", driver_opts=(("com.docker.network.bridge.enable_icc", "false"),)
@@ -82,7 +82,7 @@ def test_what_is_stored_goes_on_to_work() -> None:
     assert draft is not None
 
 
-def test_a_stop_and_a_start_are_no_way_back() -> None:
+def test_a_revert_skips_stop_and_start_revisions() -> None:
     """Who reverts wants what ran before the update: neither no replicas nor the same again."""
     old, new = a_service(replicas=2), a_service(replicas=2, image="web:2")
     stopped = replace(new, mode=ServiceMode(replicas=0))

@@ -45,7 +45,7 @@ def scaled(replicas):
         ("image: postgres, entrypoint: /backup.sh", ""),
     ],
 )
-def test_a_server_is_told_from_its_tools(service, server):
+def test_a_database_server_is_distinguished_from_its_tools(service, server):
     """They have the same image and mounts."""
     (spec,) = load(db=f"{service}, {MOUNT}").services
     assert identify_server(spec.task.container) == server
@@ -83,7 +83,7 @@ def test_replicas_on_a_chosen_data_directory_are_refused(service, target):
     ],
     ids=["renamed", "replicas", "autoscaled", "two keys"],
 )
-def test_a_second_server_is_refused(after, check_text):
+def test_a_second_database_server_on_a_volume_is_refused(after, check_text):
     """The message names both, and the way out."""
     with pytest.raises(FailedPrecondition) as caught:
         check_database_servers(store(db=DB), store(**after), "shop")

@@ -180,7 +180,7 @@ def test_without_consent_only_the_next_up_is_refused(cluster, owned, wanted, is_
 
 
 @BORROWED
-def test_what_was_given_up_does_not_come_back(cluster, owned, wanted):
+def test_revert_and_partial_apply_cannot_regain_foreign_resources(cluster, owned, wanted):
     """Neither by a revert nor by a partial apply, which the Docker API uses."""
     cluster.up("banker", "bank", owned)
     cluster.up("root", "shop", wanted)

@@ -1,4 +1,4 @@
-"""A part of a project is changed, and what it has beside stays or is taken away by name."""
+"""A partial apply keeps the rest of the project, and removes only what it names."""
 
 from __future__ import annotations
 
@@ -47,13 +47,15 @@ def test_a_volume_is_removed_by_name() -> None:
         ("old", InvalidRequest, "'old' is not a part of a project"),
     ],
 )
-def test_what_cannot_be_removed(removed: str, error: type[DrayError], words: str) -> None:
+def test_removing_a_used_or_unknown_resource_is_refused(
+    removed: str, error: type[DrayError], words: str
+) -> None:
     """What is in use, and what is in no part of a project."""
     with pytest.raises(error, match=words):
         after(ProjectSpec("shop"), removed)
 
 
-def test_what_an_older_release_took_stays() -> None:
+def test_specs_accepted_by_an_older_release_are_not_revalidated() -> None:
     """Only what the call itself asks for is held to today's rules."""
     assert after(ProjectSpec("shop", (a_service("api"),))).networks == (ENCRYPTED,)
     with pytest.raises(InvalidRequest, match=r"networks\.back"):

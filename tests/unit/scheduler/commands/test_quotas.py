@@ -1,4 +1,4 @@
-"""What a user's projects may use together: who may grow, who may not, and with which numbers."""
+"""Quotas limit the total resources of a user's projects."""
 
 from __future__ import annotations
 
@@ -109,7 +109,9 @@ def web(replicas: int) -> list[ServiceSpec]:
         "nothing left",
     ],
 )
-def test_allowed(user: User | None, before: int, after: int, takes: bool) -> None:
+def test_a_change_within_the_quota_is_allowed(
+    user: User | None, before: int, after: int, takes: bool
+) -> None:
     """The user has another project with 2 replicas; those of others do not count."""
     others = {"shop_test": web(2), "bank": web(50)}
     old, new = stored(shop=web(before), **others), stored(shop=web(after), **others)
@@ -147,7 +149,9 @@ def test_allowed(user: User | None, before: int, after: int, takes: bool) -> Non
     ],
     ids=["one bound", "two of three", "above already", "an admin's are all projects"],
 )
-def test_refused(user: User, before: int, after: int, message: str) -> None:
+def test_a_change_over_the_quota_is_refused_with_the_figures(
+    user: User, before: int, after: int, message: str
+) -> None:
     """The message has what is allowed, used, asked for, and who uses most."""
     others = {"shop_test": web(2), "bank": web(50)}
     old, new = stored(shop=web(before), **others), stored(shop=web(after), **others)
@@ -156,7 +160,7 @@ def test_refused(user: User, before: int, after: int, message: str) -> None:
     assert refused.value.message == f"this exceeds the quota of dan. {message}"
 
 
-def test_the_first_project() -> None:
+def test_a_first_project_over_quota_gets_a_hint_to_raise_it() -> None:
     """Nobody uses most; the hint is the command that would allow it."""
     with pytest.raises(ResourceExhausted) as refused:
         check_quota(stored(), stored(shop=web(3)), "shop", dan(2, 2))
@@ -164,7 +168,7 @@ def test_the_first_project() -> None:
     assert "`dray user set dan --cpus 3 --memory 3GiB`" in refused.value.hint
 
 
-def test_two_changes_at_once_do_not_both_fit() -> None:
+def test_concurrent_changes_cannot_jointly_exceed_a_quota() -> None:
     """What takes some of the quota holds only if its user has taken nothing since; others wait."""
     record = ProjectRecord(ProjectSpec("shop"))
     key = user_key("dan")
@@ -247,7 +251,9 @@ EVERYWHERE = ServiceMode(ServiceModeKind.GLOBAL, 0)
         "a job, two at once",
     ],
 )
-def test_what_a_service_counts(service: ServiceSpec, cpus: float, replicas: int) -> None:
+def test_a_service_counts_its_replicas_and_cpus_exactly(
+    service: ServiceSpec, cpus: float, replicas: int
+) -> None:
     """It fits exactly, and not into one replica or CPU less."""
     old, new = stored(), stored(shop=[service])
     assert check_quota(old, new, "shop", dan(cpus, replicas=replicas))
@@ -298,7 +304,7 @@ def test_a_quota_is_stored(
 @pytest.mark.parametrize(
     ("role", "quota"), [(Role.VIEWER, FULL), (Role.OPERATOR, FULL), (Role.ADMIN, Quota(-1))]
 )
-def test_a_quota_that_means_nothing(role: Role, quota: Quota) -> None:
+def test_a_meaningless_quota_is_refused(role: Role, quota: Quota) -> None:
     """It is refused, not stored."""
     with pytest.raises(InvalidRequest, match="quota"):
         set_user(a_snapshot(), User("dan", role, quota=quota), CALL)

@@ -197,7 +197,7 @@ async def test_a_writer_killed_at_any_step_leaves_the_old_or_the_new(
     assert lives > 4, "it was no large change"
 
 
-async def test_of_two_writers_each_is_seen_whole() -> None:
+async def test_concurrent_writers_each_commit_atomically() -> None:
     """The one that comes second drafts again; nobody sees a mixture."""
     world = await _made()
     async with world.mirrored() as one, world.mirrored() as two:

@@ -71,7 +71,7 @@ def test_data_is_never_swapped_for_an_empty_volume(after: VolumeSpec) -> None:
 
 
 @pytest.mark.parametrize(("before", "after"), [(MEMORY, LARGER), (MEMORY, PLAIN), (SHARE, MEMORY)])
-def test_a_volume_without_data_of_its_own_is_made_anew(
+def test_a_changed_volume_without_own_data_is_recreated(
     before: VolumeSpec, after: VolumeSpec
 ) -> None:
     """Under another name, as containers may still use the first one; and again after that."""
@@ -80,7 +80,7 @@ def test_a_volume_without_data_of_its_own_is_made_anew(
     assert name_after(a_store(second), after) == "shop_data.anew3"
 
 
-def test_a_name_that_was_given_stays_until_something_changes() -> None:
+def test_a_generated_volume_name_stays_until_the_definition_changes() -> None:
     """The file has the first name forever; the store knows the one in use."""
     assert name_after(a_store(replace(LARGER, name="shop_data.anew2")), LARGER) == "shop_data.anew2"
     assert name_after(a_store(PLAIN), PLAIN) == "shop_data"
@@ -91,7 +91,7 @@ def test_another_name_is_another_volume() -> None:
     assert name_after(a_store(PLAIN), replace(LABELLED, name="other")) == "other"
 
 
-def test_a_name_that_comes_back_is_not_the_memory_of_before() -> None:
+def test_a_reused_name_does_not_reuse_a_dataless_volume() -> None:
     """It was made with other options, perhaps; a volume with data is wanted as it is."""
     store = a_store(MEMORY)
     pins = {**store.volume_pins, VolumeKey("shop", "old"): VolumePin("shop", "old", node_id(1))}
@@ -100,7 +100,7 @@ def test_a_name_that_comes_back_is_not_the_memory_of_before() -> None:
     assert name_after(store, replace(PLAIN, name="old")) == "old"
 
 
-def test_what_nobody_has_made_yet_may_change() -> None:
+def test_a_volume_that_was_never_created_may_change() -> None:
     """A driver's option that failed is mended in the file."""
     assert name_after(a_store(PLAIN, pinned=None), LABELLED) == "shop_data"
     assert name_after(a_store(PLAIN, pinned=False), LABELLED) == "shop_data.anew2"
@@ -136,7 +136,9 @@ def _running(*replicas: int, volume: VolumeSpec) -> Snapshot:
 
 
 @pytest.mark.parametrize(("before", "after"), [(PLAIN, APART), (APART, PLAIN)])
-def test_replicas_keep_sight_of_their_data(before: VolumeSpec, after: VolumeSpec) -> None:
+def test_a_change_cannot_separate_replicas_from_their_data(
+    before: VolumeSpec, after: VolumeSpec
+) -> None:
     """With `max_replicas_per_node` all but the first would find nothing, without it the first's."""
     for numbers in ((2,), (2, 0)):  # it runs, or was stopped
         with pytest.raises(FailedPrecondition, match="the replicas of web") as raised:
@@ -167,7 +169,7 @@ def test_services_follow_a_volume_that_was_moved() -> None:
             )
 
 
-def test_who_mounts_a_volume() -> None:
+def test_volume_users_include_other_projects() -> None:
     """Also services of projects that name it as external."""
     store = a_store(PLAIN)
     mounts = (Mount(MountKind.VOLUME, "theirs", "/data"),)

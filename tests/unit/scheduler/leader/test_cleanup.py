@@ -33,7 +33,7 @@ def _due(leftovers: GarbageTracker, snapshot: Snapshot, now_s: float) -> set[str
     return {key for key, _ in leftovers.find_deletable_keys(snapshot, now_s)}
 
 
-def test_what_was_stored_ahead_goes_after_a_time() -> None:
+def test_abandoned_staged_data_is_deleted_after_a_delay() -> None:
     """Its writer may still be at work before that; what was stored anew has all its time again."""
     leftovers, snapshot = GarbageTracker(), _snapshot()
     assert _due(leftovers, snapshot, 0.0) == set()
@@ -43,13 +43,13 @@ def test_what_was_stored_ahead_goes_after_a_time() -> None:
     assert _due(leftovers, again, 2 * UNUSED_KEY_RETENTION_S) == {ENVIRONMENT, CLAIM, STAGED}
 
 
-def test_an_environment_that_a_write_gave_up_goes_at_once() -> None:
+def test_an_unreferenced_environment_is_deleted_at_once() -> None:
     """Who wanted it from before that write must store it again."""
     assert _due(GarbageTracker(), _snapshot(shop=8), 0.0) == {ENVIRONMENT}
     assert _due(GarbageTracker(), _snapshot(shop=4), 0.0) == set()
 
 
-def test_what_is_used_stays() -> None:
+def test_referenced_records_are_kept() -> None:
     """A revision's environment, the parts of a change that holds, the address of a service."""
     snapshot = replace(
         _snapshot(shop=8),

@@ -30,7 +30,7 @@ class Clock:
         )
 
 
-def test_history_is_forgotten_by_time() -> None:
+def test_history_is_compacted_periodically() -> None:
     """Every five minutes, what is older than a minute."""
     clock = Clock()
     found = [(clock.now_s, due) for _ in range(100) if (due := clock.look()) is not None]
@@ -41,7 +41,7 @@ def test_history_is_forgotten_by_time() -> None:
     assert found[1][0] - found[0][0] >= COMPACTION_INTERVAL_S
 
 
-def test_history_is_forgotten_when_the_database_grows() -> None:
+def test_history_is_compacted_when_the_database_grows() -> None:
     """A quarter of a GiB of growth is reason enough; the newest revisions stay all the same."""
     clock = Clock()
     assert clock.look() is None

@@ -42,7 +42,7 @@ def at(snapshot: Snapshot, number: int, revision: int) -> Snapshot:
     return replace(snapshot, assignments={**snapshot.assignments, node_id(number): fresh})
 
 
-async def test_a_node_is_told_what_it_does_not_know_yet() -> None:
+async def test_only_new_assignments_are_dispatched() -> None:
     """All of them at first, then those whose assignment was written again."""
     streams = Streams()
     dispatch = Dispatcher(streams, SystemClock())
@@ -54,7 +54,7 @@ async def test_a_node_is_told_what_it_does_not_know_yet() -> None:
     assert streams.taken() == [(node_id(2), 7)]
 
 
-async def test_what_was_committed_is_told_before_the_mirror_has_it() -> None:
+async def test_a_commit_is_dispatched_before_the_mirror_has_it() -> None:
     """And not again when the mirror shows it, nor taken back while it is behind."""
     streams = Streams()
     dispatch = Dispatcher(streams, SystemClock())

@@ -15,7 +15,7 @@ class _Ring:
 
 
 @pytest.mark.unmeasured
-def test_what_stays_is_put_aside_after_a_long_look() -> None:
+def test_surviving_objects_are_frozen_after_a_slow_collection() -> None:
     """A short look changes nothing; after a long one nothing is looked at until it is asked for."""
     limits, now_s, step_s = gc.get_threshold(), 0.0, 0.0
 

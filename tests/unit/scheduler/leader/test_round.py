@@ -202,7 +202,7 @@ async def leading(executor: ThreadPoolExecutor, *stored: Operation) -> AsyncIter
         await asyncio.wait(tasks)
 
 
-async def test_a_plan_is_carried_out_once_and_told(executor: ThreadPoolExecutor) -> None:
+async def test_a_plan_is_committed_once_with_its_events(executor: ThreadPoolExecutor) -> None:
     """Three replicas are assigned apart, the round counts them, and events say so."""
     async with leading(executor) as world:
         await world.ask(3)
@@ -218,7 +218,7 @@ async def test_a_plan_is_carried_out_once_and_told(executor: ThreadPoolExecutor)
 
 
 @pytest.mark.parametrize("fault", list(CommitFault))
-async def test_a_commit_that_fails_is_made_up_for(
+async def test_a_failed_commit_is_recovered_by_the_next_round(
     executor: ThreadPoolExecutor, fault: CommitFault
 ) -> None:
     """Lost, unanswered, refused: the next plan starts from what there is; nothing is done twice."""
@@ -271,7 +271,7 @@ async def test_events_whose_commit_is_unanswered_are_stored_once(
         assert len(messages) == len(set(messages))
 
 
-async def test_what_waits_is_known_until_it_is_looked_at_again(
+async def test_a_wait_is_remembered_until_its_project_is_replanned(
     executor: ThreadPoolExecutor,
 ) -> None:
     """A service waits for another; rounds about other projects leave that as it is."""
@@ -308,7 +308,7 @@ async def test_the_rounds_line_counts_what_was_committed(executor: ThreadPoolExe
     assert [(line["planned"], line["created"]) for line in rounds] == [(5, 3)]
 
 
-async def test_a_node_of_which_nothing_can_be_made_stops_nobody(
+async def test_a_node_with_a_broken_assignment_blocks_no_other(
     executor: ThreadPoolExecutor,
 ) -> None:
     """Its assignment names a revision that is not kept: the two others get the tasks."""

@@ -23,7 +23,9 @@ BUSY, OLD = [AlreadyExists("port 81/tcp is used by another program")], [Unimplem
     ],
     ids=["everywhere", "on one node", "older node", "host mode", "taken over", "not new"],
 )
-async def test_a_conflict(port, own, other, is_conflict):
+async def test_a_busy_port_is_a_conflict_unless_another_node_can_publish_it(
+    port, own, other, is_conflict
+):
     """In ingress mode, one node that can publish it is enough."""
     old = a_record(a_service(ports=(PublishedPort(80, 80),)))
     snapshot = a_snapshot([old], {1: [a_task(1)]}, nodes=[a_node(2)])

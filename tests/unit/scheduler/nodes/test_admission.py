@@ -42,7 +42,7 @@ HELLO = Hello(replace(an_info(1), version="0.2.1"), 2, epoch=EPOCH, is_new=True)
         (replace(HELLO, min_version="0.3.0"), RefusedReason.LEADER_TOO_OLD),
     ],
 )
-def test_what_a_hello_is_refused_for(hello: Hello, reason: RefusedReason) -> None:
+def test_an_invalid_hello_is_refused_with_its_reason(hello: Hello, reason: RefusedReason) -> None:
     """Each has its reason, and a sentence that names the node or its cluster."""
     refused = check_hello(hello, CLUSTER, EPOCH, "0.2.5")
     assert refused is not None
@@ -59,7 +59,7 @@ def test_what_a_hello_is_refused_for(hello: Hello, reason: RefusedReason) -> Non
         replace(HELLO, min_version="0.2.5", node=replace(HELLO.node, version="0.10.0.dev1")),
     ],
 )
-def test_what_a_hello_is_not_refused_for(hello: Hello) -> None:
+def test_new_returning_and_adjacent_version_nodes_are_admitted(hello: Hello) -> None:
     """A new node, one from before an election or a restore, and neighbouring versions."""
     assert check_hello(hello, CLUSTER, EPOCH, "0.2.5") is None
 
@@ -94,7 +94,7 @@ def with_registered(*numbers: int, cluster: ClusterRecord = CLUSTER) -> Snapshot
     )
 
 
-def test_where_machines_join_a_new_one_must_be_in_the_registry() -> None:
+def test_a_cluster_with_joining_admits_only_registered_nodes() -> None:
     """Else whoever was removed returns with a certificate that still holds. The first founds it."""
     found = find_or_register(HELLO, with_registered(2), 50.0, has_authority=True)
     assert isinstance(found, Refused)
@@ -173,14 +173,16 @@ def test_a_registered_node_is_found_and_gains_labels() -> None:
         ),
     ],
 )
-def test_who_is_not_registered(hello: Hello, snapshot: Snapshot, reason: RefusedReason) -> None:
+def test_a_refused_registration_has_a_reason_and_writes_nothing(
+    hello: Hello, snapshot: Snapshot, reason: RefusedReason
+) -> None:
     """Each refusal has its reason; nothing is written."""
     refused = find_or_register(hello, snapshot, 0.0)
     assert isinstance(refused, Refused)
     assert refused.reason is reason
 
 
-def test_subnets_are_numbered() -> None:
+def test_subnets_and_their_numbers_round_trip() -> None:
     """The number of a subnet and the subnet of a number are each other's inverse."""
     cluster = CLUSTER
     assert subnet_count(cluster) == 4096

@@ -75,12 +75,12 @@ def parts(snapshot: Snapshot) -> ProjectParts:
     return found
 
 
-def test_a_node_that_was_never_assigned_anything_is_told_nothing() -> None:
+def test_a_node_that_was_never_assigned_is_sent_nothing() -> None:
     """Unknown is not empty."""
     assert build_assignment_push(a_snapshot(), node_id(1)) is None
 
 
-def test_tasks_come_with_what_they_run_and_what_that_needs() -> None:
+def test_an_assignment_includes_only_resources_that_its_tasks_use() -> None:
     """Only the networks, volumes and contents that the tasks use; credentials in any case."""
     record = replace(a_record(with_everything()), vip="10.224.0.1")
     snapshot = with_task(record)
@@ -114,7 +114,7 @@ def test_a_volume_is_made_once_and_where_it_is_pinned(
     assert parts(with_task(a_record(with_everything()), pin)).creatable_volumes == creatable
 
 
-def test_a_service_with_a_task_a_node_makes_its_volume_on_every_node() -> None:
+def test_a_global_service_creates_its_volume_on_every_node() -> None:
     """Nothing pins it: each node has data of its own."""
     spec = with_everything(ServiceMode(ServiceModeKind.GLOBAL, 0))
     assert parts(with_task(a_record(spec))).creatable_volumes == ("shop_data",)
@@ -152,7 +152,7 @@ def test_a_volume_without_data_of_its_own_may_be_made_again() -> None:
         ("data-{{.Node.Hostname}}", ("data-{{.Node.Hostname}}",)),
     ],
 )
-def test_a_name_with_placeholders_is_that_of_the_nodes_tasks(
+def test_templated_volume_names_follow_the_nodes_tasks(
     name: str, creatable: tuple[str, ...]
 ) -> None:
     """What is pinned is made once; what belongs to a node or a task is made wherever one is."""
@@ -184,7 +184,7 @@ def test_an_older_task_comes_with_the_revision_that_it_runs() -> None:
     assert share.projects == (ProjectParts("shop"),)
 
 
-def test_what_was_changed_in_place_holds_for_older_tasks() -> None:
+def test_in_place_changes_apply_to_older_tasks() -> None:
     """Their revision's own address and affinity are out of date, though what runs is the same."""
     old = replace(a_record(a_service()), vip="10.224.0.1")
     sticky = ServiceExtensions(session_affinity=SessionAffinity.CLIENT_IP)

@@ -42,7 +42,7 @@ class Leader:
 
 
 @offsets
-def test_a_crash_loop_is_as_young_as_it_is(off_s: float) -> None:
+def test_crash_loop_ages_use_the_leaders_clock(off_s: float) -> None:
     """Each attempt's start is by the leader's clock: a node that is behind makes none older."""
     leader = Leader(off_s)
     for attempt in range(1, 4):
@@ -66,14 +66,14 @@ def test_a_crash_loop_is_as_young_as_it_is(off_s: float) -> None:
 
 
 @offsets
-def test_what_ran_before_a_leader_was_elected_is_as_old_as_it_is(off_s: float) -> None:
+def test_task_ages_survive_a_leader_change(off_s: float) -> None:
     """A complete report brings ages with it: nothing begins again with a new leader."""
     leader = Leader(off_s)
     old = replace(RUNNING, since_unix_s=NOW_UNIX_S - 500.0, started_unix_s=NOW_UNIX_S - 500.0)
     assert leader.told(old, is_complete=True) == old
 
 
-def test_a_clock_that_is_put_right_changes_nothing() -> None:
+def test_correcting_a_nodes_clock_keeps_reported_times() -> None:
     """What was told once keeps its time; the same report again is no news, later changes are."""
     leader = Leader(-3600.0)
     began = replace(RUNNING, since_unix_s=NOW_UNIX_S, started_unix_s=NOW_UNIX_S)
@@ -89,7 +89,7 @@ def test_a_clock_that_is_put_right_changes_nothing() -> None:
     assert leader.memory.observed().attempts[task_id(1)] == began
 
 
-def test_a_node_that_does_not_say_its_time_tells_of_now() -> None:
+def test_a_report_without_node_time_is_dated_now() -> None:
     """An older one: what it reports has just happened, and is never taken to be older."""
     leader = Leader(0.0)
     said = replace(
@@ -102,7 +102,7 @@ def test_a_node_that_does_not_say_its_time_tells_of_now() -> None:
 
 
 @pytest.mark.parametrize("state", [AttemptState.PENDING, AttemptState.RUNNING])
-def test_what_was_never_stays_never(state: AttemptState) -> None:
+def test_a_zero_timestamp_stays_zero(state: AttemptState) -> None:
     """A time of 0 means that it has not been: it is never made one."""
     leader = Leader(-60.0)
     said = replace(RUNNING, state=state, since_unix_s=NOW_UNIX_S)

@@ -104,7 +104,7 @@ ROWS = {
 
 
 @pytest.mark.parametrize("name", ROWS)
-def test_the_table(name: str) -> None:
+def test_stream_state_and_evidence_give_the_documented_condition(name: str) -> None:
     """Every row gives its condition, and those above it come first."""
     stream, evidence, expected = ROWS[name]
     assert node_condition(stream, evidence, NOW_S) is expected

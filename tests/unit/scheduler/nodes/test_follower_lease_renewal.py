@@ -87,7 +87,7 @@ async def test_a_lease_is_renewed_during_an_election():
 @pytest.mark.parametrize(
     "cause", ["older leader", "new leader", "sole", "now sole", "stopped", "moved", "expired"]
 )
-async def test_a_deputy_refuses(cause):
+async def test_a_refused_follower_renewal_leaves_no_key(cause):
     """It leaves no key behind."""
     store, snapshot = await create_cluster(ManualClock())
     snapshot.leader.record.checks_deputy_leases = cause != "older leader"

@@ -64,14 +64,14 @@ async def ring_after(duration_s, streams):
 
 
 @pytest.mark.parametrize("other", [NodeCondition.READY, NodeCondition.DOWN])
-async def test_they_go_when_every_node_has_the_new_one(other):
+async def test_old_keys_retire_when_every_node_has_the_new_one(other):
     """A node that is down learns it when it connects."""
     streams = Streams(n1=NodeCondition.READY, n2=other)
     assert await ring_after(RETIREMENT_DELAY_S, streams) == RING
     assert await ring_after(RETIREMENT_DELAY_S + 2.0, streams) == RING[:1]
 
 
-async def test_they_stay_for_a_node_that_only_its_peers_reach():
+async def test_old_keys_stay_for_a_node_that_only_its_peers_reach():
     """Else they would take it for dead; also one that nobody has heard of yet."""
     for streams in (
         Streams(n1=NodeCondition.READY, n2=NodeCondition.UNREACHABLE),

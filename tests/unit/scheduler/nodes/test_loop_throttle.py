@@ -11,7 +11,7 @@ PIECES = 20
 AT_ONCE = 3
 
 
-async def test_so_many_pieces_in_one_pass() -> None:
+async def test_work_per_loop_pass_is_limited_and_ordered() -> None:
     """All are ready at once; each pass does a few of them, in the order in which they came."""
     turns = LoopThrottle(AT_ONCE)
     done: list[int] = []
@@ -31,7 +31,7 @@ async def test_so_many_pieces_in_one_pass() -> None:
     assert max(after - before for before, after in itertools.pairwise(counts)) <= AT_ONCE
 
 
-async def test_a_piece_that_fails_gives_its_turn_back() -> None:
+async def test_a_failed_work_item_releases_its_turn() -> None:
     """Nobody waits forever behind it."""
     turns = LoopThrottle(1)
     for _ in range(3):

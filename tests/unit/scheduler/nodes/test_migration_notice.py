@@ -68,7 +68,7 @@ async def told(nodes, schedulers):
     return streams.told
 
 
-async def test_nodes_are_told_once():
+async def test_each_node_gets_the_migration_notice_once():
     """The record goes when all were told; whoever runs `dray secure` waits for that.
 
     The machine on which it runs gets its settings from the command. Each message starts a

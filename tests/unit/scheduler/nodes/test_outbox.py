@@ -53,7 +53,7 @@ def test_the_latest_assignment_wins() -> None:
     assert outbox.pop_next() is None
 
 
-def test_what_tasks_run_is_sent_once() -> None:
+def test_a_revision_is_sent_once_per_stream() -> None:
     """A revision that the stream has carried is left out, until no task has referred to it."""
     outbox = Outbox()
     outbox.put_assignment(a_push(1, "web", "db"))
@@ -66,7 +66,7 @@ def test_what_tasks_run_is_sent_once() -> None:
     assert len(taken(outbox).assignment.specs) == 2
 
 
-def test_what_was_changed_in_place_is_sent_again() -> None:
+def test_a_revision_changed_in_place_is_resent() -> None:
     """A revision whose tasks stay can have another affinity."""
     outbox = Outbox()
     before = a_push(1, "web", "db")
@@ -100,7 +100,7 @@ def test_small_messages_come_first_and_are_bounded() -> None:
     assert outbox.pop_next() == Ping(0)
 
 
-def test_what_is_whole_each_time_replaces_the_unsent_one() -> None:
+def test_a_full_state_message_replaces_the_unsent_one() -> None:
     """Two configurations or two requests to send everything again are one."""
     outbox = Outbox()
     config = NodeConfig(a_node())

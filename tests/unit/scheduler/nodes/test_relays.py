@@ -11,7 +11,7 @@ from dray.scheduler.nodes.relays import NodeRelay
 from tests.support.builders import node_id
 
 
-async def test_a_relay_that_is_closed_before_the_node_opens_it() -> None:
+async def test_a_relay_closed_before_it_opens_fails_its_caller() -> None:
     """It fails as one that is lost; a cancellation would leave logs and commands hanging."""
     relay = NodeRelay(node_id(1), "n1")
     opening = asyncio.create_task(relay.wait_until_open())

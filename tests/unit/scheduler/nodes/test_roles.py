@@ -73,7 +73,7 @@ def test_the_only_node_is_a_manager():
     assert names(roles.find_role_changes(two, seen(1, 2), 1.0)) == {"n1": False, "n2": True}
 
 
-def test_a_manager_stays_one_for_a_while():
+def test_a_manager_keeps_its_role_during_a_scheduler_restart():
     """Its scheduler may restart as often as it likes; the time begins again with each."""
     roles, nodes = RoleTracker(), (a_node(1, is_manager=True), a_node(2))
     without, back = cluster(*nodes), cluster(*nodes, schedulers=["127.0.0.1:7400"])
@@ -88,7 +88,7 @@ def test_a_manager_stays_one_for_a_while():
     }
 
 
-def test_nothing_follows_from_silence():
+def test_an_unconnected_node_keeps_its_role():
     """A node that has not connected keeps its role, and an entry that is damaged is left alone."""
     roles, nodes = RoleTracker(), (a_node(1, is_manager=True), a_node(2))
     for now_s in (0.0, MANAGER_ROLE_GRACE_S):
@@ -100,7 +100,7 @@ def test_nothing_follows_from_silence():
 
 
 @pytest.mark.parametrize("leads", [True, False])
-async def test_only_the_leader_writes(leads):
+async def test_only_the_leader_writes_roles(leads):
     """A deposed one, whose key is gone or another's, changes nothing."""
     clock = ManualClock()
     store = MemoryStore(MemoryData(clock.monotonic_s))

@@ -66,7 +66,7 @@ def a_push(number: int, revision: int, *tasks: int) -> AssignmentPush:
     )
 
 
-def test_a_node_is_welcomed_and_told_what_the_store_holds() -> None:
+def test_a_node_gets_a_welcome_then_its_stored_assignment() -> None:
     """Welcome comes first, then the assignment; without one nothing is pushed."""
     term = Term()
     push = a_push(1, 5, 1)
@@ -78,7 +78,7 @@ def test_a_node_is_welcomed_and_told_what_the_store_holds() -> None:
     assert term.open(2, 8) == [SendMessage(8, a_welcome(2)), RoundNeeded(node_id(2))]
 
 
-def test_nodes_with_a_stream_are_known_by_id_and_by_who_comes_next() -> None:
+def test_connected_nodes_are_indexed_by_id_and_successor() -> None:
     """Also after one was replaced by its later life, and one has gone."""
     term = Term(4)
     for stream, number in enumerate((3, 1, 4, 2), start=1):
@@ -94,7 +94,7 @@ def test_nodes_with_a_stream_are_known_by_id_and_by_who_comes_next() -> None:
     ]
 
 
-def test_what_was_dispatched_while_a_node_was_away_reaches_it() -> None:
+def test_a_reconnecting_node_gets_the_assignment_it_missed() -> None:
     """The newest version counts, also when the mirror that is read on connecting is behind."""
     term = Term()
     new, old = a_push(1, 9, 1, 2), a_push(1, 5, 1)
@@ -120,7 +120,7 @@ def test_a_refused_assignment_is_known_until_one_is_accepted() -> None:
     assert term.say(1, accepted) == []
 
 
-def test_how_far_a_start_has_come_wakes_no_round() -> None:
+def test_start_progress_triggers_no_round() -> None:
     """Planning waits for it to run, to fail, or to say what is wrong."""
     term = settled()
 
@@ -149,7 +149,7 @@ def test_an_assignment_is_pushed_once() -> None:
     assert term.sessions.latest_assignments[node_id(1)] == changed
 
 
-def test_of_two_streams_of_a_node_the_higher_life_stands() -> None:
+def test_of_two_streams_the_higher_boot_number_wins() -> None:
     """The lower one is refused as a clone and noted; an equal one is the node's next try."""
     term = Term()
     term.open(1, 1, life=5)
@@ -168,7 +168,7 @@ def test_of_two_streams_of_a_node_the_higher_life_stands() -> None:
     assert term.say(3, AttemptReports(True)) == []
 
 
-def test_a_lower_life_may_connect_when_the_higher_one_is_gone() -> None:
+def test_a_lower_boot_number_connects_once_the_higher_is_gone() -> None:
     """Only a stream that is up keeps another one out."""
     term = Term()
     term.open(1, 1, life=5)
@@ -253,7 +253,7 @@ def test_after_a_false_alarm_few_witnesses_are_believed_later(
     assert down_after_s(term) - down_after_s(settled(nodes)) == pytest.approx(held_s, abs=0.25)
 
 
-def test_only_while_every_node_is_ready_and_reached_nothing_is_to_be_judged() -> None:
+def test_liveness_checks_idle_only_while_all_nodes_are_ready() -> None:
     """Then a tick may come late, and what comes next is judged as soon as ever."""
     assert not Term().sessions.is_stable
     term = settled()
@@ -268,7 +268,7 @@ def test_only_while_every_node_is_ready_and_reached_nothing_is_to_be_judged() ->
     assert not term.sessions.is_stable
 
 
-def test_a_leader_that_was_asleep_gives_time_again() -> None:
+def test_a_stalled_leader_restarts_its_timeouts() -> None:
     """Answers may be waiting to be read when its own clock has jumped."""
     term = settled()
     term.miss(2, 1)
@@ -281,7 +281,7 @@ def test_a_leader_that_was_asleep_gives_time_again() -> None:
     assert term.condition(1) is NodeCondition.READY
 
 
-def test_a_new_leader_judges_nobody_at_first() -> None:
+def test_a_new_leader_marks_no_node_down_at_first() -> None:
     """Three seconds and half of the nodes, or fifteen."""
     term = Term(nodes=5)
     for number in (2, 3):
@@ -293,7 +293,7 @@ def test_a_new_leader_judges_nobody_at_first() -> None:
     assert term.condition(1) is NodeCondition.DOWN
 
 
-def test_a_new_leader_judges_as_soon_as_all_others_have_come() -> None:
+def test_a_new_leader_marks_a_node_down_once_all_others_connect() -> None:
     """The host of the last leader is silent to all of them; without one of them it waits."""
     nodes = tuple(map(node_id, range(1, 6)))
     for missing, condition in ((), NodeCondition.DOWN), ((5,), NodeCondition.UNKNOWN):
@@ -356,7 +356,7 @@ def test_a_node_that_leaves_waits_until_it_has_nothing_to_run() -> None:
     assert term.condition(1) is NodeCondition.DOWN
 
 
-def test_the_end_of_a_stream_says_nothing() -> None:
+def test_a_closed_stream_keeps_the_nodes_reports() -> None:
     """What was reported stays; the node is unreachable while a peer hears it."""
     term = settled()
     report = AttemptReport(task_id(1), 1, AttemptState.RUNNING)
@@ -377,7 +377,7 @@ def test_a_second_hello_ends_the_stream() -> None:
     assert effects[0].message.reason is RefusedReason.PROTOCOL
 
 
-def test_what_is_said_about_an_earlier_life_does_not_count() -> None:
+def test_evidence_about_an_earlier_boot_is_ignored() -> None:
     """A node that has started again is not dead because its last life was."""
     term = settled()
     term.miss(2, 1)
@@ -395,7 +395,7 @@ def reports(term: Term, number: int = 1) -> set[tuple[str, int, str]]:
     }
 
 
-def test_a_node_that_reports_changes_of_nothing_is_asked_for_everything_once() -> None:
+def test_a_delta_without_a_baseline_triggers_one_full_report_request() -> None:
     """What it ran before is unknown until it says so; then its changes are enough."""
     term = Term()
     term.open(1, 1)
@@ -410,7 +410,7 @@ def test_a_node_that_reports_changes_of_nothing_is_asked_for_everything_once() -
     assert isinstance(term.say(2, part)[0], SendMessage), "another life says everything again"
 
 
-def test_reports_only_grow_and_complete_ones_replace() -> None:
+def test_stale_reports_are_dropped_and_complete_ones_replace() -> None:
     """A late report is dropped; what a complete one does not list does not exist."""
     term = settled()
     running = AttemptReport(task_id(1), 2, AttemptState.RUNNING)
@@ -426,7 +426,7 @@ def test_reports_only_grow_and_complete_ones_replace() -> None:
     assert reports(term) == set()
 
 
-def test_a_node_that_is_removed_is_told_so_and_forgotten() -> None:
+def test_a_removed_node_is_notified_and_forgotten() -> None:
     """Its stream ends with the reason; one that has just joined is waited for."""
     term = settled()
     term.open(4, 4)
@@ -442,7 +442,7 @@ def test_a_node_that_is_removed_is_told_so_and_forgotten() -> None:
     assert EndStream(3) not in term.tick()
 
 
-def test_a_node_that_is_removed_as_soon_as_it_has_joined_is_told_so() -> None:
+def test_a_node_removed_right_after_joining_is_notified() -> None:
     """No tick has ever found it registered."""
     term = settled()
     term.open(4, 4)
@@ -462,7 +462,7 @@ def test_a_removed_node_leaves_nothing_behind() -> None:
     assert term.observations.failed_probe_evidence() == ()
 
 
-def test_whom_the_others_do_not_hear_is_known_before_it_is_judged() -> None:
+def test_a_node_silent_to_all_peers_is_flagged_before_the_verdict() -> None:
     """All others have to say so, of an answer they say nothing, and a closed port is no silence."""
     term = Term()
     for number in (1, 2, 3):

@@ -27,7 +27,7 @@ def wait_s(
     return grant.wait_s
 
 
-def test_another_task_waits_until_the_last_grant_has_run_out() -> None:
+def test_another_task_waits_until_the_last_lease_expires() -> None:
     """Each request of the holder puts that off."""
     book = SingletonLeaseTable(0.0)
     assert wait_s(book, 1, LATER_S) == 0.0
@@ -48,7 +48,7 @@ def test_a_slot_is_free_when_its_task_is_over() -> None:
     assert wait_s(book, 2, LATER_S) == 0.0
 
 
-def test_a_new_leader_lets_go_on_what_runs() -> None:
+def test_a_new_leader_renews_held_leases_and_delays_others() -> None:
     """Who holds a grant of the last one is alone; others wait until all of those have run out."""
     book = SingletonLeaseTable(0.0)
     assert wait_s(book, 1, 1.0, is_held=True) == 0.0

@@ -66,7 +66,7 @@ async def test_ages_stay_when_the_clock_is_set(step_s):
     assert (observed.clock_jump_count, observed.is_clock_set_back) == (1, step_s < 0)
 
 
-async def test_a_copy_is_reported_until_it_is_gone():
+async def test_a_cloned_node_is_reported_until_it_is_gone():
     """The original keeps its stream."""
     clock = ManualClock()
     streams, link = await connect(clock)
@@ -81,7 +81,7 @@ async def test_a_copy_is_reported_until_it_is_gone():
     assert faults(streams) == {}
 
 
-async def test_a_restart_and_a_reboot_are_no_copies():
+async def test_a_restart_or_reboot_is_not_taken_for_a_clone():
     """The stream from before a power cut is still open, but silent."""
     clock = ManualClock()
     streams, _ = await connect(clock)

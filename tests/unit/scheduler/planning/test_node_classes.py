@@ -22,7 +22,7 @@ def settings(*flags: str) -> SchedulerSettings:
     return loaded
 
 
-def test_rules_are_read() -> None:
+def test_node_class_settings_become_placement_rules() -> None:
     """Every rule has its place, from the flag to what placement is told."""
     text = "cpu:200% memory:120 reserve_cpus:0.5 reserve_memory:1g reserve_disk:2g reserve_pids:9"
     given = settings("--node-class", f"batch={text}", "--preempt-across-projects")
@@ -47,7 +47,7 @@ def test_rules_are_read() -> None:
         ("reserve_pids:5000000", "more than 4194304"),
     ],
 )
-def test_mistakes_are_named(text: str, told: str) -> None:
+def test_an_invalid_rule_is_refused_with_its_class(text: str, told: str) -> None:
     """The class, the rule and what is allowed are told, also through the settings."""
     with pytest.raises(InvalidRequest, match="node class batch: ") as caught:
         parse_node_classes((("batch", text),))
@@ -56,7 +56,7 @@ def test_mistakes_are_named(text: str, told: str) -> None:
         settings("--node-class", f"batch={text}")
 
 
-def test_a_class_gives_out_more_than_it_has() -> None:
+def test_a_node_class_overcommits_its_capacity() -> None:
     """Twice the CPU less the reserve: seven tasks of a core on four; other nodes give four."""
     rules = settings("--node-class", "batch=cpu:200% reserve_cpus:0.5").placement_rules
     nodes = [

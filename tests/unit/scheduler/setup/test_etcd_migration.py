@@ -132,7 +132,7 @@ class World:
 
 
 @pytest.mark.parametrize("key", [None, OLD_KEY])
-async def test_all_of_it_is_there_with_its_secrets_sealed(key):
+async def test_migration_copies_all_records_and_encrypts_secrets(key):
     """Also secrets of a change that is carried out bit by bit, and what a newer release stores."""
     world = World(NO_SEALER if key is None else Sealer(key, secrets.token_bytes))
     founded = await world.move()
@@ -151,7 +151,7 @@ async def test_all_of_it_is_there_with_its_secrets_sealed(key):
         assert world.sealer.unseal(decode_as(item, ContentRecord)).content == SECRET
 
 
-async def test_nodes_follow_their_assignments():
+async def test_migrated_assignments_are_newer_than_those_on_nodes():
     """Each is newer than what the node has seen, though the new store's revisions are lower."""
     world = World()
     await world.move()
@@ -160,7 +160,7 @@ async def test_nodes_follow_their_assignments():
     assert moved.tasks == ASSIGNMENT.tasks
 
 
-async def test_nodes_are_told_before_and_let_in_afterwards():
+async def test_nodes_are_notified_before_the_migration_and_admitted_after():
     """The token that they get is of the authority that the cluster has then."""
     world = World()
     founded = await world.move()
@@ -182,7 +182,7 @@ async def test_schedulers_of_an_older_release_stop_nothing(monkeypatch):
     assert await world.keys(world.new) == set()
 
 
-async def test_after_a_failure_the_cluster_goes_on_where_it_was(monkeypatch):
+async def test_a_failed_migration_leaves_the_cluster_on_the_old_etcd(monkeypatch):
     """What was written to the new etcd is no cluster, and a second try replaces it."""
     world = World()
     commit, left = world.new.commit, [1]

@@ -87,7 +87,7 @@ async def test_a_second_cluster_is_refused_and_changes_nothing() -> None:
 
 
 @pytest.mark.parametrize("fault", [CommitFault.UNANSWERED, CommitFault.LOST])
-async def test_a_lost_answer_is_looked_up(fault: CommitFault) -> None:
+async def test_a_lost_init_response_is_resolved_from_the_store(fault: CommitFault) -> None:
     """When the answer is lost, the store tells whether the cluster was made."""
     store = a_store()
     cluster, keyring = made()
@@ -113,7 +113,7 @@ async def test_a_restore_raises_the_generation() -> None:
     assert (await stored(store)).cluster_id == cluster.cluster_id
 
 
-async def test_nodes_take_what_they_had_before_a_restore() -> None:
+async def test_nodes_accept_restored_assignments() -> None:
     """They may have had later assignments since the backup: these are of the new generation."""
     store = a_store()
     await store_new_cluster(store, *made())
@@ -180,7 +180,7 @@ def test_limits_follow_from_the_ranges() -> None:
     assert (small.limits.nodes_max, small.limits.tasks_per_node_max) == (4, 252)
 
 
-async def test_servers_that_do_not_know_of_each_other_are_refused() -> None:
+async def test_independent_etcd_servers_are_refused() -> None:
     """Each began alone; nothing stays of what was written to find out."""
     store, other = a_store(), a_store()
     await check_single_etcd_cluster(store, {"n1": store, "n2": store})

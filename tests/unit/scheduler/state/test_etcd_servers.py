@@ -53,7 +53,7 @@ def a_ready(
 
 
 @pytest.mark.parametrize("host", [ADDRESS, "n2", "n2.example.com", "127.0.0.1", "localhost"])
-def test_a_full_disk_is_told_with_the_name_of_its_node(host: str) -> None:
+def test_a_full_disk_is_reported_with_its_node_name(host: str) -> None:
     """The node is found by address or host name; a loopback address is the scheduler's machine."""
     found = status(silent(host), a_ready(FULL), here=ADDRESS)
     assert not found.is_healthy
@@ -64,7 +64,7 @@ def test_a_full_disk_is_told_with_the_name_of_its_node(host: str) -> None:
 
 
 @pytest.mark.parametrize("host", [ADDRESS, "127.0.0.1"])
-def test_a_scheduler_knows_its_own_machine(host: str) -> None:
+def test_a_scheduler_reports_its_own_disk_without_etcd(host: str) -> None:
     """Without etcd nobody leads, and no node is heard."""
     found = status(silent(host), None, here=ADDRESS, full_here="n9")
     assert found.problems[0].startswith("disk full on n9: ")
@@ -72,7 +72,7 @@ def test_a_scheduler_knows_its_own_machine(host: str) -> None:
     assert elsewhere.problems[0] == "no connection"
 
 
-def test_the_folder_of_an_etcd_that_dray_runs_is_named() -> None:
+def test_the_directory_of_managed_etcd_is_named() -> None:
     """It is another one than a package's, and so is its unit."""
     state = ClusterState(a_snapshot(), TaskIndex(), None, 9.0)
     store = StoreStatus((silent(),), StoreRevision(812))
@@ -120,7 +120,7 @@ def test_a_server_that_answers_is_warned_of_its_own_disk_only() -> None:
     ("host", "here", "is_told"),
     [(ADDRESS, "", True), ("127.0.0.1", ADDRESS, True), ("192.0.2.3", ADDRESS, False)],
 )
-def test_a_server_that_could_not_be_saved_says_so(host: str, here: str, is_told: bool) -> None:
+def test_a_failed_etcd_backup_is_shown_in_the_status(host: str, here: str, is_told: bool) -> None:
     """The scheduler of its machine knows; the server is healthy all the same."""
     scheduler = SchedulerRecord(SchedulerId(an_id(2)), f"{ADDRESS}:7400", backup_problem="no room")
     snapshot = replace(a_snapshot(), schedulers={scheduler.scheduler_id: scheduler})
@@ -139,7 +139,7 @@ def test_a_server_without_a_leader_is_not_healthy() -> None:
     )
 
 
-def test_a_database_at_its_quota_comes_with_the_way_out() -> None:
+def test_a_database_at_its_quota_is_reported_with_a_remedy() -> None:
     """The status names what dray does about it, and what to do if that is not enough."""
     member = StoreMember(f"{ADDRESS}:2379", True, alarms=("NOSPACE", "CORRUPT"), quota_bytes=7)
     found = status(member, a_ready())

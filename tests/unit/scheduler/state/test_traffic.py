@@ -1,4 +1,4 @@
-"""What the leader knows of requests to the cluster's proxies."""
+"""The leader aggregates the request counts of the cluster's proxies."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_rates_are_of_the_last_minute_and_of_this_term() -> None:
     assert not traffic.rates(20.0 + 2 * RATE_WINDOW_S).routes
 
 
-def test_the_time_that_most_requests_took() -> None:
+def test_latency_percentiles_are_estimated_from_buckets() -> None:
     """Within the class that it falls into; what took longer than all classes took that long."""
     classes = [0] * len(DURATIONS_S)
     classes[0], classes[4] = 90, 10

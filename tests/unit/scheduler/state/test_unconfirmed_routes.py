@@ -103,7 +103,7 @@ def test_a_certificate_from_a_secret_is_part_of_the_routes(monkeypatch):
     assert not describe_state(stored, LoadedRoutes(a_key(), ingress_targets(stored)[0].digest))
 
 
-def test_nothing_else_is_waited_for():
+def test_later_configs_stopped_proxies_and_older_nodes_are_not_awaited():
     """Not a later configuration, a proxy that is not running, or an older node."""
     assert not describe(OPEN, OPEN, "no port")
     assert not describe(CLOSED, OPEN, state=AttemptState.FAILED)

@@ -1,4 +1,4 @@
-"""The port's values become etcd's messages, and come back."""
+"""Store values convert to etcd's messages and back."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ Code = grpc.StatusCode
         (b"\0", b"\1"),
     ],
 )
-def test_prefix_end(prefix: bytes, end: bytes) -> None:
+def test_a_prefix_end_increments_the_last_byte(prefix: bytes, end: bytes) -> None:
     """The last byte is raised by one; where that cannot be, the range has no end."""
     assert prefix_end(prefix) == end
 
@@ -101,7 +101,7 @@ def test_watch_asks_for_fragments_and_progress() -> None:
     assert create.progress_notify
 
 
-def test_items_and_changes() -> None:
+def test_etcd_items_and_events_are_converted() -> None:
     """All fields are carried over; a delete has no item; a key that is no text is shown."""
     kv = pb.KeyValue(key=b"/a", value=b"v", create_revision=2, mod_revision=3, lease=4)
     item = Item("/a", b"v", StoreRevision(2), StoreRevision(3), LeaseId(4))
@@ -149,7 +149,9 @@ def test_member_shows_its_own_alarms_only() -> None:
         (Code.NOT_FOUND, "etcdserver: requested lease not found", FailureKind.REFUSED),
     ],
 )
-def test_what_a_failure_proves(code: grpc.StatusCode, details: str, expected: FailureKind) -> None:
+def test_only_a_failure_before_proposal_proves_nothing_was_written(
+    code: grpc.StatusCode, details: str, expected: FailureKind
+) -> None:
     """Only what was turned away before it was proposed counts as not done."""
     assert classify_failure(code, details) is expected
 
@@ -167,7 +169,7 @@ def test_what_a_failure_proves(code: grpc.StatusCode, details: str, expected: Fa
         (Code.UNIMPLEMENTED, "unknown method", PeerMisbehaved),
     ],
 )
-def test_refusals_are_errors_of_ours(
+def test_etcd_refusals_become_dray_errors(
     code: grpc.StatusCode, details: str, kind: type[DrayError]
 ) -> None:
     """Each keeps the server's words."""
@@ -176,7 +178,7 @@ def test_refusals_are_errors_of_ours(
     assert details in error.message
 
 
-def test_full_store_names_the_way_out() -> None:
+def test_a_full_store_error_has_recovery_steps() -> None:
     """The hint says the three steps."""
     hint = refusal_error(Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded").hint
     assert "compact" in hint

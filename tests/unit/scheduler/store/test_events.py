@@ -64,7 +64,7 @@ def test_a_few_events_are_one_write() -> None:
     assert add(ring, 0) == 0
 
 
-def test_a_flood_is_cut_and_counted() -> None:
+def test_excess_events_are_summarized_as_a_count() -> None:
     """Of more events than a round may tell, the rest is one sentence."""
     drafts = [EventDraft(EventKind.TASK, EventLevel.INFO, "a", "b")] * (EVENT_DRAFTS_MAX + 5)
     puts = event_puts({}, drafts, now_unix_s=1.0, events_max=10_000)
@@ -90,7 +90,7 @@ def test_a_noisy_project_leaves_the_others_their_share() -> None:
     assert events[0].sequence == 524
 
 
-def test_a_flood_is_cut_where_it_comes_from() -> None:
+def test_only_the_flooding_projects_events_are_dropped() -> None:
     """Another project's event of the same round stays, in its place."""
     flood = [EventDraft(EventKind.TASK, EventLevel.INFO, "a/web", "b")] * EVENT_DRAFTS_MAX
     other = EventDraft(EventKind.TASK, EventLevel.INFO, "b/web", "failed")
@@ -111,7 +111,7 @@ def reasons(before: Snapshot, after: Snapshot) -> list[str]:
     return [draft.reason for draft in desired_state_events(before, after)]
 
 
-def test_what_people_ask_becomes_events() -> None:
+def test_user_changes_become_events() -> None:
     """A new, changed, scaled, reverted and removed service, and what befalls a node, are told."""
     empty = a_snapshot()
     one = a_snapshot([a_record(a_service(replicas=1))], nodes=[a_node(1)])
@@ -128,7 +128,7 @@ def test_what_people_ask_becomes_events() -> None:
     assert reasons(one, drained) == ["node drain"]
 
 
-def test_events_say_who_asked() -> None:
+def test_events_name_their_user() -> None:
     """The user is that of the newest revision, of the project or of the node's entry."""
     node, marked = a_node(1), replace(a_node(1), labels=(("zone", "a"),), by="eve")
     one = a_snapshot([a_record(a_service())], nodes=[node])

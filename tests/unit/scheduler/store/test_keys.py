@@ -12,7 +12,7 @@ status/runs status/scaling status/volumes subnets tokens users vips
 """
 
 
-def test_keys_in_etcd_stay() -> None:
+def test_etcd_key_names_are_stable() -> None:
     """A key that is called otherwise hides what older releases have written; new ones may come."""
     assert KEY_ROOT == "/dray/v1/"
     assert set(STORED.split()) <= {kind.path for kind in KeyKind}

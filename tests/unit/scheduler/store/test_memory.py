@@ -47,7 +47,7 @@ async def test_empty_store_is_at_revision_one() -> None:
     assert await store.commit(a_put()) == Committed(StoreRevision(2))
 
 
-async def test_lease_ends_at_its_second() -> None:
+async def test_a_lease_expires_exactly_at_its_ttl() -> None:
     """Not a moment before its time to live, and at it without any call being made."""
     hand = Hand()
     data = MemoryData(hand)
@@ -89,7 +89,7 @@ async def test_leases_end_in_the_order_of_their_time() -> None:
         (CommitFault.FULL, ResourceExhausted, False),
     ],
 )
-async def test_commit_fails_as_told(
+async def test_a_scripted_commit_failure_happens_once(
     fault: CommitFault, error: type[Exception], is_applied: bool
 ) -> None:
     """The next commit of this client fails so; the one after it and other clients do not."""
@@ -103,7 +103,7 @@ async def test_commit_fails_as_told(
     assert isinstance(await store.commit(a_put("/b")), Committed)
 
 
-async def test_client_that_is_cut_off_hears_later() -> None:
+async def test_a_partitioned_client_catches_up_after_reconnecting() -> None:
     """Its calls fail and its watch is silent; then it gets what it missed. Others go on."""
     data = MemoryData(Hand())
     store, other = MemoryStore(data), MemoryStore(data)
@@ -158,7 +158,7 @@ async def test_slow_watch_reads_on_where_nothing_was_compacted() -> None:
         assert [(await anext(watch)).revision for _ in range(count)][-1] == count + 1
 
 
-async def test_restore_goes_back() -> None:
+async def test_a_restore_rolls_back_items_and_revision() -> None:
     """Items and revision are those of the backup, leases start again, watches ahead are told."""
     hand = Hand()
     data = MemoryData(hand)
@@ -190,7 +190,7 @@ async def test_restore_goes_back() -> None:
     assert (await store.get("/kept")).item is None
 
 
-async def test_two_runs_are_the_same() -> None:
+async def test_concurrent_use_is_deterministic() -> None:
     """Many tasks on one store end in the same state each time, with the same history."""
 
     async def run() -> list[RevisionChanges]:

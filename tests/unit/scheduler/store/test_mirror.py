@@ -149,7 +149,7 @@ async def test_an_empty_store_says_to_make_a_cluster() -> None:
         await World().mirror.run()
 
 
-async def test_a_cluster_that_goes_elsewhere_ends_its_schedulers() -> None:
+async def test_schedulers_exit_when_their_cluster_migrates() -> None:
     """The one that follows, at once, and one that starts later; both say where to look."""
     world = World()
     await world.write(CLUSTER)
@@ -201,7 +201,7 @@ async def test_a_node_with_a_damaged_entry_does_not_look_removed() -> None:
         assert mirror.snapshot.nodes == {node.node_id: node}
 
 
-async def test_without_a_readable_cluster_there_is_nothing() -> None:
+async def test_an_unreadable_cluster_record_is_fatal() -> None:
     """The one record that nothing can be done without ends the loop, with its key."""
     world = World()
     await world.write(Put(keys.CLUSTER_KEY, b"\xff"))
@@ -255,7 +255,7 @@ async def test_a_store_that_went_back_is_listed_again() -> None:
         assert mirror.snapshot.nodes == {node.node_id: node}
 
 
-async def test_a_reply_that_others_have_overtaken_is_no_older_store() -> None:
+async def test_an_overtaken_response_is_not_taken_for_a_rollback() -> None:
     """The watch may show what was written during a call before the call's own reply is there."""
     world = World()
     async with world.mirrored() as mirror:
@@ -267,7 +267,7 @@ async def test_a_reply_that_others_have_overtaken_is_no_older_store() -> None:
         assert mirror.revision == later
 
 
-async def test_what_was_told_before_it_was_written_is_taken_over() -> None:
+async def test_a_value_announced_by_its_writer_is_reused() -> None:
     """The writer's own value comes back with the revision of its key; another one is read."""
     world = World()
     async with world.mirrored() as mirror:
@@ -308,7 +308,7 @@ async def test_a_service_has_the_replicas_that_were_decided_on_for_its_revision(
     assert found == [None, 7, 2, 5, 3, None]
 
 
-async def test_who_rests_wakes_when_the_store_changes_or_the_time_is_over() -> None:
+async def test_a_waiter_wakes_on_a_store_change_or_timeout() -> None:
     """A change after a quiet time is looked at at once, and many changes at most so often."""
     world = World()
     async with world.mirrored() as mirror:

@@ -29,7 +29,7 @@ def sealer(key: bytes = KEY) -> Sealer:
     return Sealer(key, secrets.token_bytes)
 
 
-def test_what_is_sealed_is_opened_again() -> None:
+def test_an_encrypted_secret_round_trips() -> None:
     """Only the one who has the key reads it, and sealing twice gives different bytes."""
     one, two = sealer().seal(SECRET), sealer().seal(SECRET)
     assert b"hunter2" not in one.content
@@ -48,7 +48,7 @@ def test_configs_and_clusters_without_a_key_are_left_alone() -> None:
         NO_SEALER.unseal(sealer().seal(SECRET))
 
 
-def test_another_key_or_another_place_is_refused() -> None:
+def test_a_wrong_key_or_secret_name_fails_decryption() -> None:
     """A wrong key, changed bytes and a secret under another name are told apart from success."""
     stored = sealer().seal(SECRET)
     with pytest.raises(FailedPrecondition, match="another key"):
@@ -63,7 +63,7 @@ def test_another_key_or_another_place_is_refused() -> None:
         sealer().unseal(replace(stored, content=b""))
 
 
-def test_the_first_of_several_keys_seals_and_all_open() -> None:
+def test_the_first_key_encrypts_and_all_keys_decrypt() -> None:
     """While a key is replaced; afterwards what the old one has sealed is lost to it."""
     other = b"o" * KEY_BYTES
     old, new = sealer().seal(SECRET), sealer(other).seal(SECRET)
@@ -76,7 +76,7 @@ def test_the_first_of_several_keys_seals_and_all_open() -> None:
         both.unseal(old)
 
 
-def test_a_key_is_a_file_of_its_length(tmp_path: Path) -> None:
+def test_a_missing_or_wrong_length_key_file_is_refused(tmp_path: Path) -> None:
     """A missing file and one of another length are named, with how to make one."""
     path = tmp_path / "key"
     with pytest.raises(FailedPrecondition, match="cannot read"):

@@ -51,13 +51,13 @@ def _body(service: dict[str, Any]) -> CreateBody:
 
 
 @pytest.mark.parametrize("key", TOLD)
-def test_a_key_of_the_runtime_is_said_to_the_engine(key: str) -> None:
+def test_a_runtime_key_changes_the_engine_request(key: str) -> None:
     """With the key, the engine is told something else than without it."""
     assert _body({key: TOLD[key]}) != _body({})
 
 
 @pytest.mark.parametrize("path", NESTED)
-def test_a_key_below_a_key_of_the_runtime_is_said_to_the_engine(path: str) -> None:
+def test_a_nested_runtime_key_changes_the_engine_request(path: str) -> None:
     """Another value of the key tells the engine something else."""
     one, other = NESTED[path]
     assert _body(one) != _body(other)
@@ -133,12 +133,12 @@ def _places(service: dict[str, Any], **top: object) -> list[NodeId]:
         ({"deploy": {"placement": {"constraints": ["node.labels.zone == b"]}}}, set()),
     ],
 )
-def test_a_key_of_placement_decides_where(service: dict[str, Any], numbers: set[int]) -> None:
+def test_a_placement_key_restricts_the_nodes(service: dict[str, Any], numbers: set[int]) -> None:
     """Only nodes that the key allows are taken."""
     assert set(_places(service)) == {node_id(number) for number in numbers}
 
 
-def test_policy_and_preference_decide_where() -> None:
+def test_policy_and_preference_choose_the_node() -> None:
     """A policy chooses between used and empty nodes, a preference spreads over zones."""
     reserved = {"resources": {"reservations": {"cpus": 0.5, "memory": "16M"}}}
     assert (_places({}), _places({"x-dray": {"policy": "binpack"}})) == ([node_id(1)], [node_id(3)])
@@ -158,7 +158,7 @@ def test_policy_and_preference_decide_where() -> None:
         ({"deploy": {"mode": "replicated", "replicas": 0}}, 0),
     ],
 )
-def test_a_key_of_the_reconciler_decides_how_many(service: dict[str, Any], slots: int) -> None:
+def test_a_reconciler_key_sets_the_task_count(service: dict[str, Any], slots: int) -> None:
     """The first plan makes a task for every slot that is asked for."""
     spec = _spec(service)
     snapshot = a_snapshot([a_record(spec)], {1: []})

@@ -44,7 +44,7 @@ def test_a_key_of_a_service_reaches_the_daemons(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", TOP)
-def test_a_key_of_the_top_reaches_the_daemons(path: str) -> None:
+def test_a_top_level_key_reaches_the_daemons(path: str) -> None:
     """What is asked of the cluster differs with the key."""
     without, with_it = TOP[path]
     assert projected({}, **with_it).project != projected({}, **without).project
@@ -85,7 +85,9 @@ _NODES: Final = (
         ({"gpus": [{"count": -1}]}, 2),
     ],
 )
-def test_a_key_of_placement_decides_where(service: dict[str, Any], number: int | None) -> None:
+def test_devices_resources_and_affinities_restrict_the_nodes(
+    service: dict[str, Any], number: int | None
+) -> None:
     """Devices, generic resources and affinities leave one node, or none."""
     result = place(build_placement_view(_NODES), (a_group(_spec(service), 1),))
     placed = [each.node_id for each in result.placed]
@@ -101,7 +103,7 @@ def test_a_key_of_placement_decides_where(service: dict[str, Any], number: int |
         ({"depends_on": {"db": {"condition": "service_started"}}}, 0),
     ],
 )
-def test_a_key_of_the_leader_decides_how_many_begin(service: dict[str, Any], slots: int) -> None:
+def test_a_leader_key_sets_how_many_tasks_start(service: dict[str, Any], slots: int) -> None:
     """One slot a node, completions of a job, and nothing before what comes first."""
     db = next(each for each in projected({}).project.services if each.name == "db")
     snapshot = a_snapshot([a_record(_spec(service)), a_record(db)], {1: [], 2: []})

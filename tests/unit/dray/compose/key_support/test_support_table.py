@@ -29,7 +29,7 @@ def test_every_key_of_the_specification_has_a_row_and_no_row_is_left_over() -> N
     assert beyond == set()
 
 
-def test_every_row_says_what_it_must() -> None:
+def test_unsupported_keys_have_a_reason_and_refused_keys_a_hint() -> None:
     """Keys that are not supported give a reason, and refused ones what to do."""
     for row in [*KEY_SUPPORT_TABLE, *(each.support for each in VALUE_SUPPORT_TABLE)]:
         assert row.reason or row.status is SupportStatus.SUPPORTED, row.path
@@ -65,7 +65,7 @@ def test_every_key_finds_its_own_row() -> None:
         {"x-dray": {"disk": "1g", "tolerations": ["batch"]}},
     ],
 )
-def test_what_is_carried_out_today(service: dict[str, Any]) -> None:
+def test_supported_keys_and_no_op_values_are_accepted(service: dict[str, Any]) -> None:
     """Supported keys, and values that ask for nothing, are not refused."""
     top = {"default": {"name": "shop_default", "ipam": {}}}
     result = project_of(a_config(service, networks=top))
@@ -85,7 +85,9 @@ def test_what_is_carried_out_today(service: dict[str, Any]) -> None:
     ],
     ids=str,
 )
-def test_the_message_of_a_refusal(service: dict[str, Any], path: str, check_text) -> None:
+def test_a_refusal_names_key_reason_and_remedy(
+    service: dict[str, Any], path: str, check_text
+) -> None:
     """A refusal names the key, the reason and what to do."""
     [refusal] = project_of(a_config(service)).unsupported_keys
     assert refusal.path == path
@@ -108,7 +110,7 @@ def test_meaningless_keys_are_listed_with_their_reason(check_text) -> None:
     check_text(result.ignored_keys)
 
 
-def test_a_key_without_effect_is_told_once(check_text) -> None:
+def test_an_ignored_key_is_reported_once(check_text) -> None:
     """One line has its first place and the others, or how many they are."""
     networks = {f"n{number}": {"attachable": True} for number in range(6)}
     few = {"a": {"enable_ipv4": False}, "b": {"enable_ipv4": False}}
@@ -130,7 +132,9 @@ def test_a_key_without_effect_is_told_once(check_text) -> None:
     ],
     ids=str,
 )
-def test_what_protects_is_never_passed_over(options: dict[str, Any], check_text) -> None:
+def test_an_unsupported_network_security_option_is_refused(
+    options: dict[str, Any], check_text
+) -> None:
     """An option of a network that protects is refused, with what to write."""
     config = a_config({}, networks={"a": {"driver_opts": {"mtu": "1400", **options}}})
     [refusal] = project_of(config).unsupported_keys
@@ -139,7 +143,7 @@ def test_what_protects_is_never_passed_over(options: dict[str, Any], check_text)
 
 
 @pytest.mark.parametrize("value", ["", "true", "false", None])
-def test_encrypted_reaches_the_cluster(value) -> None:
+def test_the_encrypted_network_option_reaches_the_cluster(value) -> None:
     """Any value turns it on; only the other options have no effect."""
     result = project_of(a_config({}, networks={"a": {"driver_opts": {"encrypted": value, "b": 1}}}))
     assert not result.unsupported_keys
@@ -147,7 +151,7 @@ def test_encrypted_reaches_the_cluster(value) -> None:
     assert "encrypted" in dict(result.project.networks[0].driver_opts)
 
 
-def test_each_option_that_protects_is_told() -> None:
+def test_each_unsupported_security_option_is_reported() -> None:
     """Also with --allow-ignored, which goes without them."""
     options = {"encrypted": "", "com.docker.network.bridge.enable_icc": "false"}
     config = a_config({}, networks={"a": {"driver_opts": options}})
@@ -171,7 +175,7 @@ def test_other_options_of_a_network_have_no_effect() -> None:
     assert [each.path for each in result.ignored_keys] == ["networks.a.driver_opts"]
 
 
-def test_allow_ignored_goes_without_the_refused_keys() -> None:
+def test_allow_ignored_drops_refused_keys() -> None:
     """The project is made as if the file did not have them, and they are listed as ignored."""
     config = a_config(
         {
@@ -195,7 +199,7 @@ def test_allow_ignored_goes_without_the_refused_keys() -> None:
     assert [mount.target for mount in service.task.container.mounts] == ["/t"]
 
 
-def test_what_cannot_be_left_out_is_refused_even_so() -> None:
+def test_allow_ignored_still_refuses_essential_keys() -> None:
     """A service without its provider would be no service: --allow-ignored does not help."""
     config = a_config({"image": None, "provider": {"type": "awesomecloud"}})
     result = project_of(config, allow_ignored=True)

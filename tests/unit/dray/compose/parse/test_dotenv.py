@@ -52,14 +52,16 @@ _ENVIRONMENT = {"HOME": "/root", "GIVEN": "given"}
     ],
     ids=repr,
 )
-def test_parse(text: str, expected: dict[str, str]) -> None:
+def test_quotes_comments_escapes_and_references_are_parsed(
+    text: str, expected: dict[str, str]
+) -> None:
     """Quotes, comments, escapes, references and inheritance give what they must."""
     variables: dict[str, str] = {}
     parse_env(text.encode(), variables, _ENVIRONMENT.get)
     assert variables == expected
 
 
-def test_utf16() -> None:
+def test_a_utf16_env_file_is_read() -> None:
     """PowerShell's `>` writes it, with a byte-order mark."""
     variables: dict[str, str] = {}
     parse_env("A=é\r\nB=2\r\n".encode("utf-16"), variables, _ENVIRONMENT.get)
@@ -83,14 +85,16 @@ def test_utf16() -> None:
     ],
     ids=repr,
 )
-def test_bad_files(content: bytes, line: int, told: str) -> None:
+def test_a_malformed_env_file_is_reported_with_its_line(
+    content: bytes, line: int, told: str
+) -> None:
     """What is wrong is told with its line."""
     with pytest.raises(EnvFileError) as caught:
         parse_env(content, {}, _ENVIRONMENT.get)
     assert (caught.value.line, caught.value.message) == (line, told)
 
 
-def test_raw_format() -> None:
+def test_the_raw_format_keeps_values_literal() -> None:
     """The raw format takes a line as it is."""
     variables: dict[str, str] = {}
     text = "# c\n A='x' # $B\nGIVEN\nMISSING\n\nC=\n"
@@ -100,7 +104,7 @@ def test_raw_format() -> None:
         parse_raw_env(b"A B=1\n", {}, _ENVIRONMENT.get)
 
 
-def test_env_files_of_a_service() -> None:
+def test_later_env_files_win_and_environment_overrides_them() -> None:
     """Later files win over earlier ones, and the service's own environment over all."""
     files = {
         "compose.yaml": (
@@ -118,7 +122,7 @@ def test_env_files_of_a_service() -> None:
     assert service_of(files, environment={"N": "env"})["environment"]["N"] == "env"
 
 
-def test_raw_env_file_of_a_service() -> None:
+def test_a_service_env_file_honours_the_raw_format() -> None:
     """`format: raw` is honoured."""
     text = "services:\n  web:\n    image: x\n    env_file: [{path: raw.env, format: raw}]\n"
     web = service_of({"compose.yaml": text, "raw.env": "A='$B'\n"})
@@ -126,7 +130,7 @@ def test_raw_env_file_of_a_service() -> None:
     assert web["env_file"] == [{"format": "raw", "path": "/shop/raw.env"}]
 
 
-def test_label_files() -> None:
+def test_service_labels_override_label_files() -> None:
     """Labels come from files too; the service's own win."""
     files = {
         "compose.yaml": "services: {web: {image: x, label_file: [l], labels: {a: own}}}\n",
@@ -135,7 +139,7 @@ def test_label_files() -> None:
     assert service_of(files)["labels"] == {"a": "own", "b": "2"}
 
 
-def test_large_env_file(check_text) -> None:
+def test_an_oversized_env_file_is_refused(check_text) -> None:
     """An env file has a limit too."""
     files: dict[str, str | bytes] = {"compose.yaml": "services: {web: {image: x}}\n"}
     files[".env"] = b"A=" + b"x" * 2_000_000
@@ -143,7 +147,7 @@ def test_large_env_file(check_text) -> None:
 
 
 @pytest.mark.parametrize("text", ["${A:-1}", "$A", "${B}"])
-def test_malformed_default_env_file(text) -> None:
+def test_a_malformed_default_env_file_fails_only_if_needed(text) -> None:
     """It is an error if the project needs a variable that it names: Swarm reads no `.env`."""
     files = {
         "compose.yaml": f'services: {{web: {{image: x, command: "{text}"}}}}\n',

@@ -1,4 +1,4 @@
-"""`extends` and `include` bring in what they name, with its paths and places."""
+"""`extends` and `include` load what they name, and keep its paths and source positions."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.compose_cases.files import (
 )
 
 
-def test_extends_in_one_file() -> None:
+def test_extends_inherits_and_overrides_within_a_file() -> None:
     """A service takes over another, what it says itself wins, and chains are followed."""
     text = """
 services:
@@ -26,7 +26,7 @@ services:
     assert "extends" not in web
 
 
-def test_extends_from_other_files() -> None:
+def test_extends_resolves_paths_relative_to_the_other_file() -> None:
     """Paths of another file are relative to it; its own references are followed from there."""
     files = {
         "compose.yaml": "services: {web: {extends: {file: sub/base.yaml, service: base}}}\n",
@@ -50,7 +50,7 @@ services:
     assert web["environment"] == {"A": "1"}
 
 
-def test_extends_with_reset() -> None:
+def test_reset_drops_inherited_values() -> None:
     """What the extended service says can be forgotten."""
     text = """
 services:
@@ -63,7 +63,7 @@ services:
     assert web["labels"] == {"b": "2"}
 
 
-def test_extends_keeps_places() -> None:
+def test_extends_keeps_source_positions() -> None:
     """A value that was taken over is found where it was written."""
     files = {
         "compose.yaml": "services:\n  web:\n    extends: {file: base.yaml, service: base}\n",
@@ -74,7 +74,7 @@ def test_extends_keeps_places() -> None:
     assert canonical.used_files == ("/shop/compose.yaml", "/shop/base.yaml")
 
 
-def test_extends_in_a_cycle(check_text) -> None:
+def test_an_extends_cycle_is_reported(check_text) -> None:
     """A cycle is told with its services, also through files."""
     found = problems_of("services:\n  a: {extends: b}\n  b: {extends: a}\n")
     assert places_of(found) == ["2:16 services.a.extends"]
@@ -86,7 +86,7 @@ def test_extends_in_a_cycle(check_text) -> None:
     check_text(problems_of(files))
 
 
-def test_include() -> None:
+def test_included_services_use_paths_and_variables_of_their_directory() -> None:
     """Included services come with paths, variables and env files of their own folder."""
     files = {
         "compose.yaml": "include: [lib/compose.yaml]\nservices: {web: {image: 'x:$TAG'}}\n",
@@ -112,7 +112,7 @@ configs: {c: {file: ./c.conf}}
     assert config["networks"]["back"]["name"] == "shop_back"
 
 
-def test_include_in_the_long_syntax() -> None:
+def test_long_include_syntax_merges_paths_and_sets_env_files() -> None:
     """Several paths are merged; the project directory and env files can be named."""
     files = {
         "compose.yaml": """
@@ -132,7 +132,7 @@ include:
     assert service_of(files, environment={"TAG": "env"})["image"] == "env"
 
 
-def test_what_includes_wins() -> None:
+def test_the_including_file_overrides_the_included_one() -> None:
     """A file may refine what it includes, forget parts of it, and extend it."""
     files = {
         "compose.yaml": """
@@ -150,7 +150,7 @@ services:
     assert config["services"]["more"]["environment"] == {"A": "mine", "B": "2"}
 
 
-def test_includes_are_nested() -> None:
+def test_nested_includes_resolve_from_their_own_directory() -> None:
     """Included files include others from their own folder; the same file twice is no cycle."""
     files = {
         "compose.yaml": "include: [a/a.yaml, b/b.yaml]\nservices: {web: {image: x}}\n",
@@ -161,7 +161,7 @@ def test_includes_are_nested() -> None:
     assert sorted(config_of(files)["services"]) == ["c", "web"]
 
 
-def test_include_in_a_cycle(check_text) -> None:
+def test_an_include_cycle_is_reported(check_text) -> None:
     """A cycle is told with its files, and so is a chain that is too long."""
     files = {
         "compose.yaml": "include: [a.yaml]\nservices: {web: {image: x}}\n",
@@ -174,7 +174,7 @@ def test_include_in_a_cycle(check_text) -> None:
     check_text(problems_of(chain, "i0.yaml")[0])
 
 
-def test_what_is_wrong_inside_is_told_there(check_text) -> None:
+def test_an_error_in_an_included_file_has_that_files_position(check_text) -> None:
     """A mistake in an included or extended file has that file's place."""
     files = {
         "compose.yaml": "include: [a.yaml]\nservices: {web: {image: x}}\n",
@@ -192,7 +192,7 @@ def test_what_is_wrong_inside_is_told_there(check_text) -> None:
     check_text(found)
 
 
-def test_profiles(check_text) -> None:
+def test_services_without_an_active_profile_are_omitted(check_text) -> None:
     """Services without an active profile are left out; what needs them says so."""
     text = """
 services:

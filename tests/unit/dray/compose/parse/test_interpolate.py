@@ -67,7 +67,7 @@ _VARIABLES = {"SET": "value", "EMPTY": "", "OTHER": "o", "NAME_1": "n"}
     ],
     ids=str,
 )
-def test_substitute(template: str, expected: str) -> None:
+def test_every_substitution_operator_gives_the_expected_text(template: str, expected: str) -> None:
     """Every operator, nested and escaped, gives what it must."""
     assert substitute_variables(template, _VARIABLES.get) == expected
 
@@ -89,14 +89,14 @@ def test_substitute(template: str, expected: str) -> None:
     ],
     ids=lambda text: text[:30],
 )
-def test_bad_templates(template: str, check_text) -> None:
+def test_a_malformed_substitution_raises_an_error(template: str, check_text) -> None:
     """What cannot be replaced says why."""
     with pytest.raises(InterpolationError) as caught:
         substitute_variables(template, _VARIABLES.get)
     check_text(caught.value.message)
 
 
-def test_growth_is_bounded() -> None:
+def test_interpolated_length_is_bounded() -> None:
     """Values that repeat one another do not grow without end."""
     with pytest.raises(InterpolationError, match="becomes longer"):
         substitute_variables("$A" * 100, {"A": "x" * 100_000}.get)
@@ -117,12 +117,12 @@ def test_growth_is_bounded() -> None:
         ("", None),
     ],
 )
-def test_booleans(text: str, expected: bool | None) -> None:
+def test_yaml_1_1_words_parse_as_booleans(text: str, expected: bool | None) -> None:
     """Where Compose expects a boolean it takes YAML 1.1's words too."""
     assert parse_boolean(text) is expected
 
 
-def test_types_after_interpolation() -> None:
+def test_values_are_cast_after_interpolation() -> None:
     """Values get their type after variables were replaced."""
     text = """
 services:
@@ -146,13 +146,13 @@ services:
     assert web["mem_limit"] == "1073741824"
 
 
-def test_keys_are_never_touched() -> None:
+def test_keys_are_not_interpolated() -> None:
     """Only values are replaced."""
     text = "services:\n  web: {image: x, labels: {$SET: $SET}}\n"
     assert service_of(text, environment=_VARIABLES)["labels"] == {"$SET": "value"}
 
 
-def test_no_interpolation() -> None:
+def test_values_stay_literal_without_interpolation() -> None:
     """Without interpolation values stay as they are written, also where a type is expected."""
     text = "services:\n  web: {image: 'x:$TAG', cpus: $CPUS, ports: ['$PORT:80'], mem_limit: $M}\n"
     web = service_of(text, interpolate=False)
@@ -168,7 +168,7 @@ def test_unset_variables_are_warnings(check_text) -> None:
     check_text(warnings)
 
 
-def test_where_variables_come_from(check_text) -> None:
+def test_the_environment_overrides_env_files(check_text) -> None:
     """The environment wins over .env; named env files stand in for .env; the name is a variable."""
     text = "services: {web: {image: '$A-$B-$COMPOSE_PROJECT_NAME'}}\n"
     files = {"compose.yaml": text, ".env": "A=dot\nB=dot\n", "one": "A=1\n", "two": "B=2$A\n"}
@@ -191,13 +191,15 @@ def test_where_variables_come_from(check_text) -> None:
     ],
     ids=str,
 )
-def test_project_name(text: str, options: dict[str, str], expected: str) -> None:
+def test_the_project_name_comes_from_flag_then_file_then_directory(
+    text: str, options: dict[str, str], expected: str
+) -> None:
     """The flag wins over the file's name, and that over the folder's; the result is proper."""
     text += "services: {web: {image: x}}\n"
     assert config_of(text, environment={"N": "env"}, **options)["name"] == expected
 
 
-def test_bad_project_names(check_text) -> None:
+def test_an_invalid_project_name_is_refused(check_text) -> None:
     """A name that was asked for is not changed in silence."""
     text = "services: {web: {image: x}}\n"
     check_text(problems_of(text, project_name="My Shop"))

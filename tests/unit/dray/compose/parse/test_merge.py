@@ -1,4 +1,4 @@
-"""Files are laid over one another by the specification's merge rules."""
+"""Files are merged by the specification's rules."""
 
 from __future__ import annotations
 
@@ -198,7 +198,9 @@ secrets: {key: {file: /key}}
 @pytest.mark.parametrize(
     ("first", "second", "expected"), [each[1:] for each in _RULES], ids=[each[0] for each in _RULES]
 )
-def test_rule(first: str, second: str, expected: dict[str, Any]) -> None:
+def test_two_files_merge_by_each_rule_of_the_specification(
+    first: str, second: str, expected: dict[str, Any]
+) -> None:
     """Each rule of the specification holds between two files."""
     files = {"a.yaml": _service(first) + _REST, "b.yaml": _service(second)}
     merged = service_of(files, "a.yaml", "b.yaml")
@@ -233,13 +235,13 @@ def test_networks_and_volumes_are_merged() -> None:
     }
 
 
-def test_three_files() -> None:
+def test_the_last_of_three_files_wins() -> None:
     """The last of several files wins."""
     files = {f"{name}.yaml": _service(f"    hostname: {name}\n") for name in "abc"}
     assert service_of(files, "a.yaml", "b.yaml", "c.yaml")["hostname"] == "c"
 
 
-def test_what_cannot_be_merged_is_told(check_text) -> None:
+def test_merging_a_list_over_a_mapping_is_an_error(check_text) -> None:
     """A list over a mapping is a mistake in the later file."""
     files = {
         "a.yaml": _service("    healthcheck: {test: a}\n"),
@@ -250,7 +252,7 @@ def test_what_cannot_be_merged_is_told(check_text) -> None:
     check_text(found)
 
 
-def test_positions_are_those_of_the_file_that_said_it() -> None:
+def test_merged_values_keep_their_source_positions() -> None:
     """After a merge each value is still found in its own file."""
     files = {
         "a.yaml": _service("    environment:\n      A: '1'\n      B: '2'\n"),
@@ -267,7 +269,7 @@ def test_positions_are_those_of_the_file_that_said_it() -> None:
     assert where("networks", "default") == "/shop/a.yaml:3:5"
 
 
-def test_merge_keys_and_anchors() -> None:
+def test_yaml_merge_keys_fill_in_only_missing_values() -> None:
     """`<<` takes over what is not said; of several sources the first wins; aliases are copies.
 
     Some programs write the tag of `<<`, too.

@@ -1,4 +1,4 @@
-"""YAML is read as Compose reads it, with places, and within bounds."""
+"""YAML is read as Compose reads it, with source positions and within limits."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def _read(text: str) -> Any:
         ("9" * 100, "9" * 100),
     ],
 )
-def test_scalars(text: str, expected: object) -> None:
+def test_scalars_get_the_same_types_as_in_compose(text: str, expected: object) -> None:
     """Words, octals, dates and base-60 numbers mean what they mean to Compose."""
     value = parse_plain_scalar(text)
     assert (value, type(value)) == (expected, type(expected))
@@ -86,12 +86,12 @@ def test_scalars(text: str, expected: object) -> None:
         (math.nan, "NaN"),
     ],
 )
-def test_float_text(number: float, text: str) -> None:
+def test_floats_are_formatted_as_in_compose(number: float, text: str) -> None:
     """Numbers become text as the official tool writes them."""
     assert format_float(number) == text
 
 
-def test_tags_and_quotes() -> None:
+def test_tags_and_quotes_determine_a_scalars_type() -> None:
     """Quoted scalars are text; tags decide; unknown ones do not."""
     tree = _read("a: '1'\nb: \"true\"\nc: !!str 1\nd: !!float 1\ne: !mine 1\nf: |\n  x\n")
     assert strip_marks(tree) == {"a": "1", "b": "true", "c": "1", "d": 1.0, "e": "1", "f": "x\n"}
@@ -101,7 +101,7 @@ def test_tags_and_quotes() -> None:
             _read(bad)
 
 
-def test_places() -> None:
+def test_every_value_has_its_source_position() -> None:
     """Every value knows where it stands."""
     tree = _read("a:\n  - b: 1\n    c: [x, y]\nd: {e: f}\n")
     assert mark_at(tree, ("a",)) == ("f", 1, 1)
@@ -112,7 +112,7 @@ def test_places() -> None:
     assert mark_at(tree, ("d", "missing", 3)) == ("f", 4, 1)
 
 
-def test_resets_are_noted() -> None:
+def test_reset_and_override_tags_record_their_paths() -> None:
     """`!reset` leaves nothing behind but its path, `!override` its value too."""
     problems = ProblemCollector()
     text = b"a: {b: !reset , c: !override [x], d: [!reset 1, 2]}\n"
@@ -128,13 +128,13 @@ def test_aliases_are_copies() -> None:
     assert strip_marks(tree) == {"a": [1, 2], "b": [1], "c": "s", "d": "s", "s": "t"}
 
 
-def test_bom_and_line_ends() -> None:
+def test_a_byte_order_mark_and_crlf_are_accepted() -> None:
     """A byte order mark and Windows line ends do no harm."""
     assert strip_marks(_read("\ufeffa: b\r\nc: d\r\n")) == {"a": "b", "c": "d"}
 
 
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r", "\x85", "\u2028", "\u2029"])
-def test_a_mistake_is_found_whatever_ends_lines(end: str) -> None:
+def test_error_positions_are_right_for_any_line_ending(end: str) -> None:
     """Lines are counted as the parser counts them, also where the text is none."""
     for last, place in (("\tb: 1", "3:1"), ("b: \x01", "3:4")):
         (problem,) = problems_of(end.join(("services:", "  web: {}", last, "")))
@@ -192,7 +192,7 @@ _HOSTILE: list[tuple[str, str | bytes]] = [
 @pytest.mark.parametrize(
     "content", [each[1] for each in _HOSTILE], ids=[each[0] for each in _HOSTILE]
 )
-def test_hostile_input_ends_soon(content: str | bytes, check_text) -> None:
+def test_hostile_input_is_refused_quickly(content: str | bytes, check_text) -> None:
     """What is made to hurt ends in a clear message, soon."""
     started = time.process_time()
     problem = str(problems_of(content)[0])
@@ -201,7 +201,7 @@ def test_hostile_input_ends_soon(content: str | bytes, check_text) -> None:
     check_text(problem)
 
 
-def test_a_file_of_very_many_services_is_taken() -> None:
+def test_a_file_with_very_many_services_is_accepted() -> None:
     """Programs write them; each with an env file of its own, they are as many files again."""
     count = 1_000
     line = "  s{i}: {{image: x, env_file: e{i}, labels: {{text: " + "t" * 1_000 + "}}}}\n"
@@ -223,7 +223,7 @@ def test_hostile_input_needs_little_memory() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
-def test_marked_encodings(encoding: str) -> None:
+def test_a_byte_order_mark_selects_the_encoding(encoding: str) -> None:
     """YAML has UTF-16, and PowerShell writes it; a byte-order mark says so."""
     mark = "\ufeff" if encoding == "utf-16-be" else ""
     content = f"{mark}services:\r\n  web:\r\n    image: é\r\n".encode(encoding)
@@ -231,7 +231,7 @@ def test_marked_encodings(encoding: str) -> None:
     assert strip_marks(document.root) == {"services": {"web": {"image": "é"}}}
 
 
-def test_broken_utf16() -> None:
+def test_invalid_utf16_is_reported_with_its_position() -> None:
     """The place is told as for other files."""
     problems = ProblemCollector()
     with pytest.raises(LoadAborted):
@@ -255,7 +255,7 @@ def test_broken_utf16() -> None:
         ("a: [b\n", "is not valid YAML"),
     ],
 )
-def test_the_cause_is_told_in_the_words_of_the_file(text: str, cause: str) -> None:
+def test_syntax_errors_are_explained_in_terms_of_the_file(text: str, cause: str) -> None:
     """YAML's own words are about its parser; they remain where nothing better is known."""
     problems = ProblemCollector()
     with pytest.raises(LoadAborted):

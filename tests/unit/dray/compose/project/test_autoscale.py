@@ -1,4 +1,4 @@
-"""What a file says of automatic scaling, also in the labels of docker-swarm-autoscaler."""
+"""Autoscaling settings load from `x-dray` and from docker-swarm-autoscaler's labels."""
 
 from __future__ import annotations
 
@@ -42,7 +42,9 @@ _QUERY = {"url": "http://10.0.0.5:9090", "query": "sum(up)", "target": 5}
         "no route",
     ],
 )
-def test_mistakes(words: dict[str, Any], path: str) -> None:
+def test_invalid_autoscale_settings_are_refused_by_loader_and_api(
+    words: dict[str, Any], path: str
+) -> None:
     """The loader names the line, and the API refuses the same of other programs."""
     found = loaded(**{"x-dray": {"autoscale": words}})
     assert isinstance(found, Rejected)
@@ -68,7 +70,7 @@ def test_mistakes(words: dict[str, Any], path: str) -> None:
         ({"": "true", ".maximum": "many"}, None, ["", ".maximum"]),
     ],
 )
-def test_the_labels_of_docker_swarm_autoscaler(
+def test_docker_swarm_autoscaler_labels_become_autoscale_settings(
     labels: dict[str, str], expected: Autoscale | None, noted: list[str]
 ) -> None:
     """They mean the same; what has no effect is said."""

@@ -184,6 +184,6 @@ def test_a_mistake_is_refused_once_with_its_position(words):
         build_file("service: db", db="profiles: [db]", other="web: {image: web}"),
     ],
 )
-def test_similar_files_are_accepted(text):
+def test_valid_backup_policies_that_resemble_mistakes_are_accepted(text):
     """Slots, readers, jobs beside the service, and services of inactive profiles."""
     assert len(load_project(text).backups) == 1

@@ -1,4 +1,4 @@
-"""What Docker takes is taken: names of containers, its own networks, options of other mounts."""
+"""The loader accepts what Docker accepts: container names, built-in networks, mount options."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def service(result: Loaded, name: str) -> ServiceSpec:
 
 
 @pytest.mark.parametrize("container", ["pia", "my_shop-vpn-1", "my_shop_vpn_1"])
-def test_a_container_of_the_file_is_its_service(container: str) -> None:
+def test_a_container_reference_resolves_to_its_service(container: str) -> None:
     """`container_name`, or the names that Docker Compose gives; it starts first."""
     text = VPN if container == "pia" else VPN.replace("container_name: pia, ", "")
     found = service(loaded(text % f"network_mode: 'container:{container}'"), "torrent")
@@ -43,7 +43,7 @@ def test_a_container_of_the_file_is_its_service(container: str) -> None:
     assert [each.service for each in found.depends_on] == ["vpn"]
 
 
-def test_other_namespaces_of_a_container() -> None:
+def test_pid_and_ipc_container_references_resolve_to_services() -> None:
     """`pid` and `ipc` name it in the same way."""
     found = service(loaded(VPN % "pid: 'container:pia', ipc: 'container:pia'"), "torrent")
     security = found.task.container.security
@@ -51,7 +51,7 @@ def test_other_namespaces_of_a_container() -> None:
     assert found.task.lenders == ("vpn",)
 
 
-def test_services_that_name_each_other_wait_for_one_only() -> None:
+def test_mutual_references_create_no_dependency_cycle() -> None:
     """The order that the file gives stays."""
     text = VPN % "network_mode: 'container:pia'"
     result = loaded(text.replace("image: vpn,", "image: vpn, depends_on: [torrent],"))
@@ -69,7 +69,7 @@ def test_services_that_name_each_other_wait_for_one_only() -> None:
     ],
     ids=["mode", "network", "older form"],
 )
-def test_the_network_of_the_node(text: str) -> None:
+def test_an_external_host_network_means_host_mode(text: str) -> None:
     """Stack files ask for it by an external network; ports beside it have no effect, as there."""
     result = loaded(text)
     found = service(result, "web")
@@ -77,7 +77,7 @@ def test_the_network_of_the_node(text: str) -> None:
     assert [each.path for each in result.ignored] == ["services.web.ports"]
 
 
-def test_the_network_of_the_node_beside_others() -> None:
+def test_the_host_network_is_ignored_beside_other_networks() -> None:
     """A container has one stack: that of the cluster, where its neighbours are."""
     result = loaded(
         "services: {web: {image: x, networks: [front, host]}}\n"
@@ -105,7 +105,7 @@ def test_dockers_bridge_is_a_network_of_the_project() -> None:
     }
 
 
-def test_the_bridge_of_the_engine_as_an_external_network() -> None:
+def test_an_external_bridge_network_equals_bridge_mode() -> None:
     """It is that of `network_mode: bridge`."""
     result = loaded(
         "services: {a: {image: x}, b: {image: x, network_mode: bridge}}\n"
@@ -117,7 +117,7 @@ def test_the_bridge_of_the_engine_as_an_external_network() -> None:
     assert (network.name, network.external) == ("my_shop_bridge", False)
 
 
-def test_a_network_by_its_name() -> None:
+def test_a_network_name_resolves_to_a_project_or_external_network() -> None:
     """It is the file's own network of that name, or one that was made outside."""
     result = loaded(
         "services: {a: {image: x, network_mode: my_shop_back}, b: {image: x, network_mode: proxy},"
@@ -135,7 +135,7 @@ def test_a_network_by_its_name() -> None:
     }
 
 
-def test_what_only_a_service_that_is_off_needs() -> None:
+def test_resources_of_an_inactive_service_may_be_missing() -> None:
     """Whoever does not turn a tunnel on has no token for it; what is used has to be there."""
     text = (
         "services: {web: {image: x, secrets: [%s]},"
@@ -150,7 +150,7 @@ def test_what_only_a_service_that_is_off_needs() -> None:
     assert [each.path for each in refused] == ["secrets.b.environment"]
 
 
-def test_volumes_from_another_service() -> None:
+def test_volumes_from_inherits_mounts_and_own_mounts_win() -> None:
     """They are those that the other one has, also from a third; its own mounts win."""
     result = loaded(
         "services:\n"
@@ -167,7 +167,7 @@ def test_volumes_from_another_service() -> None:
     ]
 
 
-def test_the_socket_of_the_engine() -> None:
+def test_use_api_socket_becomes_one_socket_mount() -> None:
     """`use_api_socket` is a mount, once."""
     result = loaded("services: {web: {image: x, use_api_socket: true}}")
     container = service(result, "web").task.container
@@ -175,7 +175,7 @@ def test_the_socket_of_the_engine() -> None:
     assert not container.security.use_api_socket
 
 
-def test_labels_of_a_named_volume() -> None:
+def test_a_named_volume_keeps_its_selinux_option() -> None:
     """`name:/path:Z` labels the volume's files."""
     result = loaded("services: {web: {image: x, volumes: ['data:/data:ro,Z']}}\nvolumes: {data: }")
     [mount] = service(result, "web").task.container.mounts
@@ -183,7 +183,7 @@ def test_labels_of_a_named_volume() -> None:
     assert mount.bind == BindOptions(selinux="Z")
 
 
-def test_options_of_another_kind_of_mount() -> None:
+def test_options_of_another_mount_type_are_ignored() -> None:
     """They have no effect, as in Docker Compose."""
     result = loaded(
         "services: {web: {image: x, volumes: [{type: volume, source: data, target: /data,"
@@ -194,7 +194,7 @@ def test_options_of_another_kind_of_mount() -> None:
     assert [each.path for each in result.ignored] == ["services.web.volumes[0].bind.propagation"]
 
 
-def test_an_address_in_an_external_network() -> None:
+def test_a_static_address_in_an_external_network_is_accepted() -> None:
     """Its subnet is not in this file."""
     result = loaded(
         "services: {web: {image: x, networks: {proxy: {ipv4_address: 172.20.0.5}}}}\n"
@@ -204,13 +204,13 @@ def test_an_address_in_an_external_network() -> None:
 
 
 @pytest.mark.parametrize("deploy", ["mode: global", "replicas: 3"])
-def test_a_container_name_of_several_containers(deploy: str) -> None:
+def test_container_name_is_accepted_with_several_replicas(deploy: str) -> None:
     """`docker stack deploy` takes it; here it is a further name of the service."""
     text = f"services: {{web: {{image: x, container_name: exporter, deploy: {{{deploy}}}}}}}"
     assert service(loaded(text), "web").task.container_name == "exporter"
 
 
-def test_one_port_of_nodes_for_two_services() -> None:
+def test_two_services_may_publish_the_same_host_mode_port() -> None:
     """They run on different nodes, as in a Swarm."""
     port = "{target: 80, published: 80, mode: host}"
     result = loaded(
@@ -221,7 +221,7 @@ def test_one_port_of_nodes_for_two_services() -> None:
         loaded(f"services: {{a: {{image: x, ports: [{port}]}}, b: {{image: x, ports: ['80:80']}}}}")
 
 
-def test_more_is_reserved_than_the_limit_allows() -> None:
+def test_a_reservation_above_the_limit_is_accepted() -> None:
     """Nobody is harmed by a node that keeps some room."""
     resources = "{limits: {cpus: '0.5'}, reservations: {cpus: '1'}}"
     result = loaded(f"services: {{web: {{image: x, deploy: {{resources: {resources}}}}}}}")
@@ -231,7 +231,7 @@ def test_more_is_reserved_than_the_limit_allows() -> None:
 @pytest.mark.parametrize(
     ("told", "count"), [("count: all", 1), ("device_ids: ['0', '3']", 2), ("count: 2", 2)]
 )
-def test_gpus_are_counted(told: str, count: int) -> None:
+def test_gpu_device_ids_become_a_count(told: str, count: int) -> None:
     """Nodes have different ones, so a container gets as many as the file names."""
     result = loaded(f"services: {{web: {{image: x, gpus: [{{{told}}}]}}}}")
     reservations = service(result, "web").task.reservations
@@ -241,7 +241,7 @@ def test_gpus_are_counted(told: str, count: int) -> None:
     assert [each.path for each in result.ignored] == told_of
 
 
-def test_a_health_check_of_several_texts() -> None:
+def test_a_shell_health_check_uses_its_first_string_as_the_command() -> None:
     """The shell takes the first one for the command, and so does Docker."""
     result = loaded(
         "services: {db: {image: x, healthcheck: {test: [CMD-SHELL, pg_isready, -U, postgres]}}}"
@@ -251,7 +251,7 @@ def test_a_health_check_of_several_texts() -> None:
     assert [each.path for each in result.ignored] == ["services.db.healthcheck.test[2]"]
 
 
-def test_a_seccomp_profile_is_read_here() -> None:
+def test_a_seccomp_profile_is_read_by_the_client() -> None:
     """The engine takes its text; nodes do not have the file."""
     text = "services: {web: {image: x, security_opt: ['seccomp=profile', 'seccomp:unconfined']}}"
     found = service(loaded(text, profile='{"defaultAction": "SCMP_ACT_LOG"}'), "web")
@@ -262,7 +262,7 @@ def test_a_seccomp_profile_is_read_here() -> None:
         assert [each.path for each in refused] == ["services.web.security_opt[0]"]
 
 
-def test_a_host_without_an_address_in_a_stack() -> None:
+def test_a_stack_ignores_an_extra_host_without_an_address() -> None:
     """Swarm goes without it: mostly it is the rest of a list whose key is a comment."""
     text = "services:\n  web:\n    image: x\n    deploy: {}\n    extra_hosts:\n"
     text += "      - db:10.0.0.1\n      - CAP_SYS_TIME\n"
@@ -272,7 +272,7 @@ def test_a_host_without_an_address_in_a_stack() -> None:
     assert str(warning.position).endswith("compose.yaml:7:9")
 
 
-def test_a_host_in_a_variable_is_shown() -> None:
+def test_an_uninterpolated_extra_host_is_kept() -> None:
     """Without interpolation nobody knows yet whether it lacks an address."""
     text = "services: {web: {image: x, deploy: {}, extra_hosts: ['${GW}']}}"
     assert service_of(text, interpolate=False)["extra_hosts"] == ["${GW}"]
@@ -289,7 +289,7 @@ volumes: {data: }
 """
 
 
-def test_replicas_on_nodes_of_their_own_have_volumes_of_their_own() -> None:
+def test_replicas_on_separate_nodes_get_separate_volumes() -> None:
     """The first has the name that it has when it is alone: growing leaves its data in place."""
     (alone,) = loaded(APART % (1, "")).project.volumes
     result = loaded(APART % (3, ""))
@@ -301,7 +301,7 @@ def test_replicas_on_nodes_of_their_own_have_volumes_of_their_own() -> None:
     assert names == [alone.name, f"{alone.name}-2", f"{alone.name}-3"]
 
 
-def test_replicas_apart_cannot_share_data_with_another_service() -> None:
+def test_separated_replicas_cannot_share_a_volume_with_another_service() -> None:
     """It is on one node."""
     backup = "  backup: {image: x, volumes: ['data:/data']}"
     (refused,) = loaded(APART % (3, backup), is_whole=False).refusals

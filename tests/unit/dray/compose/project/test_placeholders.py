@@ -64,7 +64,9 @@ MISTAKES: Final = {
 
 
 @pytest.mark.parametrize(("text", "path"), MISTAKES.values(), ids=MISTAKES)
-def test_a_mistake_is_refused_where_it_stands(text: str, path: str, check_text) -> None:
+def test_an_invalid_placeholder_is_refused_with_its_position(
+    text: str, path: str, check_text
+) -> None:
     """The loader names file and line, and who speaks the API is refused for the same."""
     result = loaded(text)
     assert isinstance(result, Loaded), result
@@ -77,7 +79,7 @@ def test_a_mistake_is_refused_where_it_stands(text: str, path: str, check_text) 
     assert found.message in str(caught.value)
 
 
-def test_what_swarm_runs_is_taken() -> None:
+def test_valid_swarm_placeholders_are_accepted_unexpanded() -> None:
     """As the file says it: only a node knows what to fill in."""
     text = a_file(
         {
@@ -123,7 +125,7 @@ def test_replicas_with_data_of_their_own_may_be_kept_apart() -> None:
     ("extensions", "expected"),
     [({"schedule": "@daily"}, "data-shop_web"), ({}, "data-{{ .Service.Name }}")],
 )
-def test_all_runs_of_a_job_have_its_volume(extensions: dict[str, str], expected: str) -> None:
+def test_all_runs_of_a_job_share_its_volume(extensions: dict[str, str], expected: str) -> None:
     """Each is a service of its own, whose name it would have."""
     volumes = {"data": {"name": "data-{{ .Service.Name }}"}}
     found = loaded(a_file({**MOUNTED, "x-dray": extensions}, volumes=volumes))

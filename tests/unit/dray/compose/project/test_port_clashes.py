@@ -1,4 +1,4 @@
-"""Two that listen on one port of one address are found, whoever else has the port on another."""
+"""Conflicts between published ports, and between routes, are detected."""
 
 from __future__ import annotations
 
@@ -36,7 +36,9 @@ ALL = PublishMode.INGRESS
     ],
     ids=["all addresses", "two nodes", "twice", "the second of two", "hidden by another"],
 )
-def test_clashes(ports: dict[str, list[tuple[str, PublishMode]]], clashing: list[str]) -> None:
+def test_services_that_publish_the_same_port_and_address_conflict(
+    ports: dict[str, list[tuple[str, PublishMode]]], clashing: list[str]
+) -> None:
     """With `mode: host` on both, two services run on different nodes."""
     services = (
         a_service(
@@ -52,7 +54,7 @@ def test_clashes(ports: dict[str, list[tuple[str, PublishMode]]], clashing: list
         assign_published_ports(a_snapshot(), "shop", project.services)  # also between projects
 
 
-def test_the_proxies_have_their_ports_alone() -> None:
+def test_ingress_ports_cannot_be_shared_with_a_service() -> None:
     """Port 80 on all nodes is theirs, or that of whoever has published it before."""
     web = replace(a_service("web"), ports=(PublishedPort(80, 80),))
     proxy = proxy_project(IMAGE, Acme(), is_everywhere=True).services[0]

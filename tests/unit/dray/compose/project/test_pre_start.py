@@ -29,7 +29,7 @@ def services(**keys: object) -> dict[str, ServiceSpec]:
     return {each.name: each for each in result.project.services}
 
 
-def test_they_run_in_order_before_the_service() -> None:
+def test_pre_start_steps_run_in_order_before_the_service() -> None:
     """Each waits for the one before and for what the service needs; the service for all."""
     found = services(depends_on={"db": {"condition": "service_healthy", "restart": True}})
     assert list(found) == ["web", "web-pre-start-1", "web-pre-start-2"]
@@ -40,7 +40,7 @@ def test_they_run_in_order_before_the_service() -> None:
     assert found["web"].depends_on[1:] == (first, second)
 
 
-def test_they_have_what_the_service_has() -> None:
+def test_pre_start_steps_inherit_the_services_settings() -> None:
     """Image, user, variables and mounts are the service's; ends with an error are tried again."""
     found = services(
         user="5",
@@ -67,20 +67,20 @@ def test_they_have_what_the_service_has() -> None:
     assert (container.command, container.entrypoint) == (("chown",), None)
 
 
-def test_another_image_has_its_own_user() -> None:
+def test_a_step_with_another_image_does_not_inherit_the_user() -> None:
     """Docker's example gives a folder to the service's user, and is root for it."""
     config = a_config({"user": "1000", "pre_start": [{"image": "busybox", "command": ["chown"]}]})
     job = project_of(config).project.services[-1]
     assert job.task.container.user == ""
 
 
-def test_of_a_global_service_they_run_once() -> None:
+def test_steps_of_a_global_service_run_once() -> None:
     """But for data: each node has its own, which one run does not reach."""
     found = services(deploy={"mode": "global"})
     assert found["web-pre-start-1"].mode == ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
 
 
-def test_a_long_name_is_cut() -> None:
+def test_a_long_step_name_is_truncated_to_a_dns_label() -> None:
     """Names are labels in DNS."""
     config = a_config({})
     config["services"] = {"w" * 63: {"image": "x", "pre_start": [MIGRATE]}}
@@ -89,7 +89,7 @@ def test_a_long_name_is_cut() -> None:
     assert {len(each.name) for each in result.project.services} == {63}
 
 
-def test_nobody_finds_them_by_the_name_of_the_service() -> None:
+def test_steps_inherit_no_aliases_labels_ports_or_gpus() -> None:
     """Names, labels, ports and GPUs are the service's own."""
     found = services(
         container_name="mine",
@@ -104,7 +104,7 @@ def test_nobody_finds_them_by_the_name_of_the_service() -> None:
     assert [(each.network, each.aliases) for each in job.task.networks] == [("front", ())]
 
 
-def test_a_mistake_that_they_share_is_told_once() -> None:
+def test_an_error_that_steps_inherit_is_reported_once() -> None:
     """At the key of the service; one of a step alone, at the step."""
     step = {"command": ["x"], "environment": {"B": "{{.Task.Slots}}"}}
     config = a_config({"environment": {"A": "{{.Task.Slot"}, "pre_start": [MIGRATE, step]})

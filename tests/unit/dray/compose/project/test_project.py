@@ -1,4 +1,4 @@
-"""What the conversion makes of each part of a service and of a project."""
+"""Each part of a Compose service and project is converted to the model."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def test_a_bare_service_has_dockers_and_swarms_defaults() -> None:
     assert spec.endpoint_mode is EndpointMode.VIP
 
 
-def test_the_container() -> None:
+def test_command_environment_and_user_are_converted() -> None:
     """Command, environment, identity and privileges arrive as they were said."""
     container = service_of(
         {
@@ -119,7 +119,7 @@ def test_the_container() -> None:
     assert container.image.pull_refresh_after_s == 12 * 3600.0
 
 
-def test_security() -> None:
+def test_security_options_are_converted() -> None:
     """Privileges and confinement arrive as they were said."""
     security = service_of(
         {
@@ -150,7 +150,7 @@ def test_security() -> None:
     assert security.sysctls == (("net.core.somaxconn", "1024"),)
 
 
-def test_limits() -> None:
+def test_limits_are_converted_and_deploy_overrides_legacy_keys() -> None:
     """Limits arrive in the model's units; those under deploy win over the older keys."""
     limits = service_of(
         {
@@ -185,13 +185,13 @@ def test_limits() -> None:
     assert limits.blkio.weight_device == (BlkioDeviceRate("/dev/sda", 400),)
 
 
-def test_a_share_of_a_period() -> None:
+def test_cpu_period_and_quota_are_converted() -> None:
     """The older way to limit CPUs, in microseconds."""
     limits = service_of({"cpu_period": "1400us", "cpu_quota": 50000}).task.container.limits
     assert (limits.cpu_period_us, limits.cpu_quota_us) == (1400, 50_000)
 
 
-def test_reservations_devices_and_gpus() -> None:
+def test_reservations_devices_and_gpus_are_converted() -> None:
     """Reservations are counted; devices are counted as GPUs when they are asked to be some."""
     task = service_of(
         {
@@ -223,7 +223,7 @@ def test_reservations_devices_and_gpus() -> None:
     assert task.container.devices == (DeviceMapping("/dev/kvm", "/dev/kvm", "rw"),)
 
 
-def test_mounts_in_the_files_order() -> None:
+def test_mounts_are_converted_in_file_order() -> None:
     """Every type of mount arrives with its options, and tmpfs after volumes."""
     found = service_of(
         {
@@ -276,7 +276,7 @@ def test_mounts_in_the_files_order() -> None:
     )
 
 
-def test_configs_and_secrets_as_files() -> None:
+def test_configs_and_secrets_get_default_targets_and_octal_modes() -> None:
     """A config without a target is at the root, a secret below /run/secrets; modes are octal."""
     container = service_of(
         {
@@ -305,7 +305,7 @@ def test_configs_and_secrets_as_files() -> None:
     ],
     ids=["exec", "shell", "none", "disable", "inherit"],
 )
-def test_health_checks(
+def test_each_health_check_form_is_converted(
     told: dict[str, Any], kind: HealthcheckKind, command: tuple[str, ...]
 ) -> None:
     """Each form of a test is its kind, with its times."""
@@ -316,7 +316,7 @@ def test_health_checks(
     assert (found.retries, found.timeout_s) == (3, 0.5)
 
 
-def test_hooks() -> None:
+def test_hooks_are_converted_in_order() -> None:
     """Hooks arrive in order."""
     container = service_of(
         {
@@ -328,7 +328,7 @@ def test_hooks() -> None:
     assert container.pre_stop == (Hook(("b",), working_dir="/", environment=(EnvVar("X", "1"),)),)
 
 
-def test_networks_ports_and_names() -> None:
+def test_networks_ports_and_names_are_converted() -> None:
     """Attachments are sorted, ports written out, and the service's mac_address is its network's."""
     result = project_of(
         a_config(
@@ -394,13 +394,15 @@ def test_networks_ports_and_names() -> None:
     ],
     ids=["host", "none", "service"],
 )
-def test_network_modes(told: str, mode: NetworkMode, target: str) -> None:
+def test_network_modes_are_converted_with_their_target(
+    told: str, mode: NetworkMode, target: str
+) -> None:
     """A borrowed stack names its lender."""
     task = service_of({"network_mode": told}).task
     assert (task.network_mode, task.network_mode_target) == (mode, target)
 
 
-def test_deploy() -> None:
+def test_all_deploy_keys_are_converted() -> None:
     """Everything under deploy arrives."""
     spec = service_of(
         {
@@ -484,12 +486,12 @@ def test_letter_case_of_attributes_does_not_matter(told: str, key: str, value: s
     ],
     ids=["no", "always", "unless-stopped", "on-failure", "count"],
 )
-def test_the_older_restart(told: str, policy: RestartPolicy) -> None:
+def test_restart_applies_without_a_deploy_restart_policy(told: str, policy: RestartPolicy) -> None:
     """`restart` counts when there is no deploy.restart_policy."""
     assert service_of({"restart": told}).task.restart == policy
 
 
-def test_modes_without_replicas() -> None:
+def test_global_job_and_scale_settings_map_to_modes() -> None:
     """A global service has no number; a job restarts on failure only; scale is replicas."""
     everywhere = service_of({"deploy": {"mode": "global"}})
     assert everywhere.mode == ServiceMode(ServiceModeKind.GLOBAL, 0)
@@ -499,7 +501,7 @@ def test_modes_without_replicas() -> None:
     assert service_of({"scale": 4}).mode.replicas == 4
 
 
-def test_volumes_configs_and_secrets_of_the_project() -> None:
+def test_top_level_volumes_configs_and_secrets_are_converted() -> None:
     """They arrive sorted, named and with the content that the loader has read."""
     contents: dict[KeyPath, bytes] = {
         ("configs", "site"): b"listen 80;",
@@ -540,7 +542,7 @@ def test_volumes_configs_and_secrets_of_the_project() -> None:
     assert "secret'" not in repr(project.secrets)
 
 
-def test_a_build_is_the_clients() -> None:
+def test_a_built_service_runs_the_image_that_the_client_builds() -> None:
     """A service that is built runs the image that the client builds and pushes."""
     built = {"image": None, "build": {"context": "/src", "dockerfile": "Dockerfile"}}
     result = project_of(a_config(built))
@@ -552,7 +554,7 @@ def test_a_build_is_the_clients() -> None:
     assert named.builds[0].image == "registry/web:2"
 
 
-def test_env_files_are_below_environment() -> None:
+def test_environment_overrides_env_files() -> None:
     """What a file of `env_file` says holds unless `environment` says otherwise."""
     config = a_config({"environment": {"A": "mine"}, "env_file": [{"path": "/env"}]})
     result = project_of(config, environments={"web": {"A": "file", "B": "file"}})
@@ -563,7 +565,7 @@ def test_env_files_are_below_environment() -> None:
     )
 
 
-def test_a_project_survives_the_wire() -> None:
+def test_a_project_round_trips_through_protobuf() -> None:
     """What the conversion makes can be sent and comes back equal."""
     result = project_of(
         a_config(
@@ -583,7 +585,7 @@ def test_a_project_survives_the_wire() -> None:
     assert from_proto(sent, ProjectSpec) == result.project
 
 
-def test_a_name_that_is_no_label_is_mapped_and_told() -> None:
+def test_a_project_name_invalid_in_dns_is_mapped_and_reported() -> None:
     """A project's name with a dot cannot be a name in DNS."""
     result = project_of({**a_config({}), "name": "my.shop"})
     assert result.project.name == "my-shop"
@@ -591,7 +593,7 @@ def test_a_name_that_is_no_label_is_mapped_and_told() -> None:
 
 
 @pytest.mark.parametrize("value", [float("inf"), 1e300, 0.5, 2**31], ids=str)
-def test_a_priority_that_is_no_number_of_it_is_a_fault(value: float) -> None:
+def test_an_invalid_priority_is_an_error(value: float) -> None:
     """Whatever a priority is, it ends in a sentence."""
     config = a_config({"networks": {"n": {"priority": value}}}, networks={"n": {}})
     assert [each.path for each in project_of(config).deploy_errors] == [

@@ -56,7 +56,7 @@ def text_of(
     return TEXT.format(keys=keys, web=web, condition=condition)
 
 
-def test_what_waits_for_it_may_be_off() -> None:
+def test_a_job_stays_a_job_when_its_dependent_is_inactive() -> None:
     """A migration does not become a service without end because a profile is off."""
     waits = text_of(web="profiles: [front]")
     on, off = loaded(("front",), compose=waits), loaded(compose=waits)
@@ -89,7 +89,7 @@ def migrate_of(result: Loaded) -> ServiceSpec:
     ],
     ids=["bare", "no", "on-failure", "scale", "policy", "mode"],
 )
-def test_what_is_waited_for_to_complete_is_a_job(
+def test_a_service_awaited_for_completion_becomes_a_job(
     keys: str, mode: ServiceMode, restart: RestartPolicy
 ) -> None:
     """It needs no deploy.mode, and is restarted on failure unless it says otherwise."""
@@ -104,7 +104,7 @@ def test_other_conditions_make_no_job(condition: str) -> None:
     assert spec.mode == ServiceMode()
 
 
-def test_the_whole_project_decides() -> None:
+def test_a_dependent_in_another_file_also_makes_a_job() -> None:
     """Also one of a second file may wait for it."""
     first = text_of(condition="service_started")
     second = f"services: {{web: {{depends_on: {{migrate: {{condition: {COMPLETED}}}}}}}}}"
@@ -126,7 +126,7 @@ def test_the_whole_project_decides() -> None:
     ],
     ids=["always", "unless-stopped", "any", "replicated", "global"],
 )
-def test_what_all_services_of_a_file_share_keeps_no_job_running(
+def test_a_shared_restart_policy_does_not_rerun_a_successful_job(
     keys: str, kind: ServiceModeKind, place: str, check_text
 ) -> None:
     """A run that succeeds is the last one, and the file's word for services is passed over."""

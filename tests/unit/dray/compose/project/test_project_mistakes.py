@@ -1,4 +1,4 @@
-"""What is said of valid Compose that no cluster can carry out."""
+"""Errors for valid Compose files that no cluster can run."""
 
 from __future__ import annotations
 
@@ -341,7 +341,9 @@ MISTAKES: Final[dict[str, tuple[Config, str]]] = {
 
 
 @pytest.mark.parametrize(("config", "path"), MISTAKES.values(), ids=MISTAKES)
-def test_the_message(config: Config, path: str, check_text) -> None:
+def test_an_undeployable_setting_gives_one_error_with_key_and_remedy(
+    config: Config, path: str, check_text
+) -> None:
     """Each mistake is one fault with the key, what is wrong and what to do."""
     result = project_of(config, contents={})
     found = [*result.load_errors, *result.deploy_errors, *result.unsupported_keys]

@@ -1,4 +1,4 @@
-"""Everything that is said of a file names the place in it, from the text to the project."""
+"""Every message about a file names its source position."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_refusals_and_faults_have_positions() -> None:
     assert [str(each.position) for each in result.ignored] == ["/p/compose.yaml:21:13"]
 
 
-def test_the_text_becomes_the_project() -> None:
+def test_interpolated_values_reach_the_model() -> None:
     """Interpolated x-dray words and all else arrive in the model."""
     result = _load(TEXT)
     assert isinstance(result, Loaded)
@@ -78,7 +78,7 @@ def test_the_text_becomes_the_project() -> None:
     assert web.dray.affinities == (Affinity(AffinityTarget.SERVICE, "db"),)
 
 
-def test_allow_ignored_keeps_the_faults() -> None:
+def test_allow_ignored_does_not_suppress_errors() -> None:
     """What contradicts itself cannot be ignored: a constraint, a missing file."""
     result = _load(TEXT, allow_ignored=True)
     assert isinstance(result, Loaded)

@@ -80,7 +80,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_refusals(case, check_text):
+def test_each_invalid_replication_setting_is_refused_with_its_position(case, check_text):
     """Each mistake gets one message, with its position."""
     text, path = REFUSED[case]
     loaded = load_text(text)
@@ -105,7 +105,7 @@ def test_refusals(case, check_text):
         build_file(db="pre_start: [{command: [migrate]}]"),
     ],
 )
-def test_accepted_files(text):
+def test_valid_replication_settings_are_accepted(text):
     """Limits are inclusive; readers, jobs and mounts that do not pin need nothing."""
     load_project(text)
 

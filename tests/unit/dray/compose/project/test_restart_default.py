@@ -1,4 +1,4 @@
-"""What ends is restarted as `docker compose` or Swarm would, whichever a file is written for."""
+"""The default restart policy is that of Compose or Swarm, depending on the file."""
 
 from __future__ import annotations
 
@@ -33,12 +33,14 @@ DB = "services: {db: {image: db}}"
     ],
     ids=["compose", "stack", "off"],
 )
-def test_one_deploy_makes_a_stack(deploy: str, expected: RestartPolicy) -> None:
+def test_one_deploy_key_gives_all_services_swarms_restart_default(
+    deploy: str, expected: RestartPolicy
+) -> None:
     """Stacks have services without one as well, and Swarm restarts these, too."""
     assert restarts(DB, f"services: {{web: {{image: web, {deploy}}}}}")["db"] == expected
 
 
-def test_what_a_file_says_counts_in_both() -> None:
+def test_an_explicit_restart_applies_in_compose_and_stack_files() -> None:
     """`restart` is older than `deploy`, and people write it in stacks, too."""
     text = "services: {{db: {{image: db, restart: {}}}, web: {{image: web, {}}}}}"
     assert restarts(text.format("always", ""))["db"] == ALWAYS

@@ -23,7 +23,7 @@ def services(*files: str) -> dict[str, ServiceSpec]:
     return {each.name: each for each in result.project.services}
 
 
-def test_jobs_say_what_services_say() -> None:
+def test_jobs_support_the_keys_of_services() -> None:
     """Variables, networks, dependencies and `extends` work as in a service."""
     found = services(
         """
@@ -65,7 +65,7 @@ def test_a_later_file_keeps_the_trigger() -> None:
         ("jobs: [a]", "jobs"),
     ],
 )
-def test_mistakes_have_their_place(text: str, path: str) -> None:
+def test_job_errors_are_reported_once_with_their_position(text: str, path: str) -> None:
     """Each is told once, with its line."""
     result = load_files(text)
     assert isinstance(result, Rejected)

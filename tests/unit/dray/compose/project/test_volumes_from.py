@@ -22,19 +22,19 @@ def mounts_of_web(**services: dict[str, Any]) -> dict[str, Mount]:
     return {each.target: each for each in web.task.container.mounts}
 
 
-def test_read_only_stays_so() -> None:
+def test_an_inherited_read_only_mount_stays_read_only() -> None:
     """Whoever has it from a service that may only read it."""
     found = mounts_of_web(app={"volumes_from": ["files:ro"]}, web={"volumes_from": ["app"]})
     assert found["/data"].read_only
 
 
-def test_the_nearer_service_wins() -> None:
+def test_the_nearer_service_wins_for_the_same_mount_target() -> None:
     """One place has one volume."""
     app = {"volumes": ["own:/data"], "volumes_from": ["files"]}
     assert mounts_of_web(app=app, web={"volumes_from": ["app"]})["/data"].source == "own"
 
 
-def test_of_a_container_by_name() -> None:
+def test_volumes_from_resolves_container_names_transitively() -> None:
     """Also in the second step."""
     found = mounts_of_web(app={"volumes_from": ["container:store"]}, web={"volumes_from": ["app"]})
     assert found["/data"].source == "data"

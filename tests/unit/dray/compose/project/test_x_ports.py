@@ -12,7 +12,7 @@ from tests.support.compose_configs import a_config, project_of, service_of
 _HOST: Final = PublishMode.HOST
 
 
-def test_each_form_is_a_route_or_a_port_of_nodes() -> None:
+def test_each_form_becomes_a_route_or_a_host_port() -> None:
     """HTTPS is the default; what is published on the host bypasses the proxies."""
     told = [
         "Shop.example.com:8000/https",
@@ -46,7 +46,7 @@ MISTAKES: Final = {
 
 
 @pytest.mark.parametrize("told", MISTAKES.values(), ids=MISTAKES)
-def test_what_cannot_be_done_is_refused(told: str, check_text) -> None:
+def test_unsupported_x_ports_entries_are_refused(told: str, check_text) -> None:
     """At its place in the list, with what to write."""
     result = project_of(a_config({"x-ports": ["a.test:80", told]}))
     assert [each.path for each in result.deploy_errors] == ["services.web.x-ports[1]"]

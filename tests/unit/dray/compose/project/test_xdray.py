@@ -1,4 +1,4 @@
-"""What the loader makes of `x-dray`."""
+"""The loader converts and validates `x-dray`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from dray.model import (
 from tests.support.compose_configs import a_config, project_of, service_of
 
 
-def test_every_word_of_a_service() -> None:
+def test_every_x_dray_service_key_reaches_the_model() -> None:
     """Each word arrives in the model."""
     spec = service_of(
         {
@@ -91,12 +91,12 @@ def test_a_schedule_makes_a_job() -> None:
     assert (short.dray.schedule, short.dray.schedule_timezone) == ("*/5 * * * *", "")
 
 
-def test_a_singleton() -> None:
+def test_the_singleton_key_marks_a_service() -> None:
     """It is one copy, and takes no more."""
     assert service_of({"x-dray": {"singleton": True}}).dray.singleton
 
 
-def test_the_project() -> None:
+def test_project_policy_gang_and_labels_are_loaded() -> None:
     """Policy, gang and labels are the project's."""
     config = a_config({}, **{"x-dray": {"version": 1, "policy": "spread", "gang": True}})
     project = project_of(config).project
@@ -105,7 +105,7 @@ def test_the_project() -> None:
     assert project_of(labelled).project.labels == (("n", "1"), ("team", "a"))
 
 
-def test_what_a_variable_is_replaced_by_is_text_and_taken() -> None:
+def test_numbers_and_flags_may_come_from_variables() -> None:
     """Numbers and flags may come from variables."""
     spec = service_of(
         {"x-dray": {"priority": "-5", "singleton": "true", "gpu": {"fraction": "0.5"}}}
@@ -114,7 +114,7 @@ def test_what_a_variable_is_replaced_by_is_text_and_taken() -> None:
     assert spec.task.reservations.gpu == GpuRequest(1, 500)
 
 
-def test_nothing_of_a_wrong_x_dray_is_taken() -> None:
+def test_an_invalid_x_dray_leaves_the_defaults() -> None:
     """One mistake leaves the defaults, and no exception."""
     result = project_of(a_config({"x-dray": {"priority": 3, "disk": "1g", "polcy": "spread"}}))
     assert result.project.services[0].dray == ServiceExtensions()
@@ -143,7 +143,7 @@ def test_allow_ignored_does_not_hide_a_typo() -> None:
         "never",
     ],
 )
-def test_good_cron_fields(text: str) -> None:
+def test_valid_cron_fields_are_accepted(text: str) -> None:
     """Stars, numbers, names, ranges, steps and lists are understood."""
     assert schedule_problem(text) == ""
 
@@ -173,19 +173,19 @@ def test_good_cron_fields(text: str) -> None:
         "* " * 200,
     ],
 )
-def test_bad_cron_fields(text: str) -> None:
+def test_invalid_cron_fields_are_reported(text: str) -> None:
     """What is out of range, backwards or malformed is told."""
     assert schedule_problem(text) != ""
 
 
-def test_every_word_has_a_treatment() -> None:
+def test_every_x_dray_key_is_in_the_support_table() -> None:
     """The table of treatments holds every word, at the top and in services."""
     rows = {row.path for row in KEY_SUPPORT_TABLE}
     assert {f"x-dray.{word.name}" for word in PROJECT_KEYS} <= rows
     assert {f"services.*.x-dray.{word.name}" for word in SERVICE_KEYS} <= rows
 
 
-def test_what_a_schedule_may_say() -> None:
+def test_a_schedule_accepts_time_zones_intervals_and_overlap_policies() -> None:
     """Zones in front of the fields, intervals, and what a tick does while a run is under way."""
     told = {"cron": "CRON_TZ=Asia/Tokyo 0 6 ? * *", "overlap": "wait", "missed": "skip"}
     dray = service_of({"x-dray": {"schedule": told}}).dray
@@ -194,7 +194,7 @@ def test_what_a_schedule_may_say() -> None:
     assert service_of({"x-dray": {"schedule": "@every 1m30s"}}).dray.schedule == "@every 90s"
 
 
-def test_the_labels_of_swarm_cronjob() -> None:
+def test_swarm_cronjob_labels_become_a_schedule() -> None:
     """They mean what they mean on a Swarm, where such a service is written with no replicas."""
     labels = {"swarm.cronjob.enable": "true", "swarm.cronjob.schedule": "*/10 * * * * *"}
     spec = service_of({"deploy": {"replicas": 0, "labels": labels}})

@@ -1,4 +1,4 @@
-"""What is said of mistakes below `x-dray`."""
+"""Error messages for invalid `x-dray` settings."""
 
 from __future__ import annotations
 
@@ -124,7 +124,9 @@ MISTAKES: Final[dict[str, tuple[Config, str]]] = {
 
 
 @pytest.mark.parametrize(("config", "path"), MISTAKES.values(), ids=MISTAKES)
-def test_the_message(config: Config, path: str, check_text) -> None:
+def test_an_invalid_x_dray_setting_gives_one_error_with_key_and_remedy(
+    config: Config, path: str, check_text
+) -> None:
     """Each mistake is one problem with the key, what is wrong and what to do."""
     result = project_of(config, contents={})
     found = [*result.load_errors, *result.deploy_errors, *result.unsupported_keys]

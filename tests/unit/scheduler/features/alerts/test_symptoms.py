@@ -159,7 +159,7 @@ def roll_out(state):
         (back_up(RunHistory(NOW_S), VolumeReplication(problem="old")), {"replication": 0}),
     ],
 )
-def test_symptoms(given, expected):
+def test_each_bad_state_gives_exactly_its_symptoms(given, expected):
     """Nothing else is reported."""
     assert find(**given) == expected
 
@@ -219,7 +219,7 @@ def test_a_crash_loop_lasts_until_a_new_task_outlasts_its_runs():
         ("0 3 * * *", 2 * 86_400, True),
     ],
 )
-def test_a_run_that_hangs_while_ticks_wait(schedule, age_s, is_reported):
+def test_a_hanging_run_that_blocks_ticks_is_a_symptom(schedule, age_s, is_reported):
     """One late run is what `overlap: wait` asks for."""
     job = replace(JOB, dray=ServiceExtensions(schedule=schedule))
     run = replace(JOB, name="web-run-1", dray=ServiceExtensions(run=JobRun("web", 1)))
@@ -235,7 +235,7 @@ def test_a_run_that_hangs_while_ticks_wait(schedule, age_s, is_reported):
 
 
 @pytest.mark.parametrize("state", [RolloutState.ROLLING_BACK, RolloutState.ROLLED_BACK])
-def test_a_rollback_is_named(state):
+def test_a_symptom_mentions_a_rollback(state):
     """Before the colon, where a target without logs gets it too."""
     (symptom,) = list_symptoms(FEATURES, build_state(**roll_out(state)), ())
     assert symptom.problem.message.partition(": ")[0].endswith("rolled back")

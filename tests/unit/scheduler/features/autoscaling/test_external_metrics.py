@@ -1,4 +1,4 @@
-"""The leader asks commands in containers, beside its loop."""
+"""The leader runs metric commands in containers, outside its loop."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def asked(questions: ExternalMetrics, bounds: Autoscale) -> dict[str, Metr
         return questions.poll_metric_values(a_key(), bounds, TASK, NO_SERVICES.__getitem__, group)
 
 
-async def test_a_command_is_asked_again_after_a_while() -> None:
+async def test_a_metric_command_is_rerun_after_its_interval() -> None:
     """Its answer holds until then; a failure is an answer without a number."""
     relays, clock = Relays(), ManualClock()
     questions = ExternalMetrics(relays, clock)
@@ -71,7 +71,7 @@ async def test_a_command_is_asked_again_after_a_while() -> None:
     }
 
 
-async def test_nothing_is_asked_twice_at_once() -> None:
+async def test_a_metric_command_never_runs_twice_at_once() -> None:
     """However long an answer takes, and others wait for theirs."""
     relays, clock = Relays(), ManualClock()
     questions = ExternalMetrics(relays, clock)
@@ -86,7 +86,7 @@ async def test_nothing_is_asked_twice_at_once() -> None:
     assert len(relays.asked) == 1
 
 
-def test_a_command_is_run_as_it_was_written() -> None:
+def test_a_metric_command_runs_in_a_shell_with_a_timeout() -> None:
     """By a shell, which is ended when it takes too long."""
     relays = Relays()
     questions = ExternalMetrics(relays, ManualClock())

@@ -47,19 +47,19 @@ AT_TWO = BackupState(
         ),
     ],
 )
-def test_once_a_day(look: BackupState, expected: bool) -> None:
+def test_a_backup_is_due_once_a_day(look: BackupState, expected: bool) -> None:
     """At the hour of the settings, or as soon as it can be made up for."""
     assert is_backup_due(look, hour=2) is expected
 
 
-def test_the_first_backup_waits_for_no_hour() -> None:
+def test_the_first_backup_ignores_the_scheduled_hour() -> None:
     """A new cluster is saved 15 minutes after its start."""
     new = BackupState(MIDNIGHT_S + 5 * HOUR_S, uptime_s=STARTUP_DELAY_S)
     assert is_backup_due(new, hour=23)
     assert not is_backup_due(replace(new, uptime_s=STARTUP_DELAY_S - 1), hour=23)
 
 
-def test_a_new_key_wants_a_new_backup() -> None:
+def test_a_new_key_triggers_a_backup() -> None:
     """Those from before do not open any more once managers have forgotten the old one."""
     made_s = MIDNIGHT_S + 3 * HOUR_S
     look = BackupState(
@@ -70,7 +70,7 @@ def test_a_new_key_wants_a_new_backup() -> None:
     assert not is_backup_due(replace(look, key_changed_unix_s=look.now_unix_s + DAY_S), hour=2)
 
 
-def test_managers_follow_one_another() -> None:
+def test_managers_stagger_their_backups() -> None:
     """Whatever the reason is: the hour, a start of all of them, or a new key."""
     ids = [SchedulerId(name) for name in "cab"]
     assert [manager_stagger_index(each, ids) for each in ids] == [2, 0, 1]

@@ -105,7 +105,7 @@ async def problem(store: MemoryStore) -> str:
     return decode_as(item, SchedulerRecord).backup_problem
 
 
-async def test_a_failure_is_told_and_tried_again_after_an_hour(plan):
+async def test_a_failed_backup_is_reported_and_retried_after_an_hour(plan):
     """The entry in the store says so until a backup was made; then the day is over."""
     calls = plan.directory.parent / "calls"
     store = MemoryStore(MemoryData(ManualClock().monotonic_s))
@@ -129,7 +129,7 @@ async def test_a_failure_is_told_and_tried_again_after_an_hour(plan):
         (("sh", "-c", "exit 3"), "status 3"),
     ],
 )
-async def test_what_cannot_be_run_is_a_failure_too(plan, argv, told):
+async def test_a_backup_command_that_cannot_run_is_a_failure(plan, argv, told):
     """Its last words are told, if it has any."""
     store = MemoryStore(MemoryData(ManualClock().monotonic_s))
     clock = Hurried(hours=1)
@@ -161,7 +161,7 @@ async def test_a_backup_ends_with_its_scheduler(plan, monkeypatch, is_starting):
     assert await asyncio.to_thread(ended.exists)
 
 
-def test_the_command_is_one_that_dray_takes(plan):
+def test_the_backup_command_parses_and_has_no_prompt_or_secret(plan):
     """It has neither question nor secret."""
     argv = backup_command(plan)
     parser = argparse.ArgumentParser()
@@ -171,6 +171,6 @@ def test_the_command_is_one_that_dray_takes(plan):
     assert (given.key_file, given.passphrase_file) == (str(plan.key_file), None)
 
 
-def test_backups_lie_where_the_machine_has_its_data():
+def test_backups_are_stored_in_the_data_directory():
     """`dray leave` removes them, and `dray cluster restore-state` keeps them."""
     assert SchedulerSettings.model_fields["backup_dir"].default == HostLayout().backup_directory

@@ -51,7 +51,7 @@ MERGE_REQUEST = {"pipeline_source": "merge_request_event"}
         (replace(GITLAB, claims=("runner_id=1",)), {"runner_id": 1}, ""),
     ],
 )
-def test_a_job_is_matched(rule, changes, reason):
+def test_only_jobs_that_match_the_rule_are_admitted(rule, changes, reason):
     """An empty reason means that the job is admitted."""
     job = GITHUB_JOB if rule.provider is OidcProvider.GITHUB else GITLAB_JOB
     refusal = ""

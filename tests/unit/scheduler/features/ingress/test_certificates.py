@@ -150,7 +150,7 @@ async def test_an_account_is_registered_with_one_key_whatever_fails(
     assert len(set(keys)) == 1
 
 
-async def test_what_was_dated_by_a_wrong_clock_is_redone() -> None:
+async def test_records_dated_by_a_wrong_clock_are_redone() -> None:
     """A certificate and its CA become valid, a failure is retried, and nothing is deleted."""
     clock = ManualClock()
     store = MemoryStore(MemoryData(clock.monotonic_s))

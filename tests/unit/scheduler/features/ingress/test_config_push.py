@@ -1,4 +1,4 @@
-"""What proxies are told while not everything is as it should be."""
+"""Proxies keep a working configuration while the leader's state is incomplete."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 from tests.unit.scheduler.features.ingress.builders import ROUTES, with_routes
 
 
-async def test_proxies_keep_what_they_have_until_the_leader_knows_better() -> None:
+async def test_proxies_keep_their_config_until_the_leader_has_planned() -> None:
     """One that has not planned yet says nothing; one damaged key leaves the others alone."""
     sealer = Sealer(secrets.token_bytes(KEY_BYTES), secrets.token_bytes)
     whole, other = (

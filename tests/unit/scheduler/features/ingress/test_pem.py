@@ -1,4 +1,4 @@
-"""What certificates consist of."""
+"""Key thumbprints, and the validation of PEM certificates in secrets."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from dray.scheduler.features.ingress.pem import (
 NOW_S = 1_800_000_000.0
 
 
-def test_the_thumbprint_is_that_of_the_standard() -> None:
+def test_the_thumbprint_follows_rfc_7638() -> None:
     """As another implementation of RFC 7638 has it."""
     key = generate_private_key()
     assert jwk_thumbprint(key) == encode_b64jose(JWKEC(key=key).thumbprint())

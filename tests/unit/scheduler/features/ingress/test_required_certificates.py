@@ -41,7 +41,7 @@ def test_each_name_has_one_certificate_of_the_right_issuer() -> None:
     assert required_certificates(with_routes(has_proxies=False)) == {}
 
 
-def test_people_see_what_is_wrong_with_a_certificate() -> None:
+def test_each_route_shows_its_certificate_state() -> None:
     """Each route has the state of its name."""
     key = IngressKey("shop.example.com", issuer="acme x", ends_unix_s=5.0, problem="no such name")
     found = route_statuses(replace(with_routes(), ingress_keys={key.name: key}))
@@ -89,7 +89,7 @@ def test_certificates_are_renewed_at_two_thirds_of_their_life(
     assert renewal_due_unix_s(key, asked) == due_s
 
 
-def test_an_authority_is_not_asked_more_often_than_it_allows() -> None:
+def test_retries_stay_within_the_cas_rate_limits() -> None:
     """Let's Encrypt takes five failures an hour for a name; later there are four a day."""
     tries, at_s = 1, 0.0
     while (at_s := at_s + retry_backoff_s(tries)) < 3_600:

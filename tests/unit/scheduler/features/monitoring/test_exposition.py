@@ -1,4 +1,4 @@
-"""What Prometheus is told of a scheduler."""
+"""The scheduler's metrics in Prometheus' format."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def told(metrics: Metrics) -> dict[str, float]:
     return {name: float(value) for name, _, value in pairs}
 
 
-def test_durations_are_counted_up_to_each_bound() -> None:
+def test_histogram_buckets_are_cumulative() -> None:
     """A bound counts what is as long, and the last bucket everything."""
     metrics = Metrics()
     for duration_s in (0.025, 0.026, 99.0):
@@ -53,7 +53,7 @@ def test_counters_grow_and_gauges_are_replaced() -> None:
     assert not any("scaled_replicas" in name for name in told(metrics))
 
 
-def test_a_server_that_was_removed_is_told_of_no_more() -> None:
+def test_a_removed_server_is_no_longer_exported() -> None:
     """Its last value would keep an alert firing."""
     metrics = Metrics()
     stays, lost = StoreMember("a:1", healthy=True), StoreMember("b:1", healthy=False)

@@ -28,7 +28,7 @@ def convert_service(keys, files=None, deployed=None, top="", **options):
     return convert({"compose.yaml": text, **(files or {})}, deployed, **options)
 
 
-def test_overrides_includes_variables_profiles_and_secrets():
+def test_a_bundle_loads_overrides_includes_variables_profiles_and_secrets():
     """The project is in a subdirectory, which names it."""
     files = {
         "shop/compose.yaml": f"include: [../db.yaml]\n{WEB}\nsecrets: {{pw: {{file: pw}}}}",
@@ -59,7 +59,7 @@ def test_overrides_includes_variables_profiles_and_secrets():
         ("secrets: [a]", "secrets: {a: {x-dray: {command: [cat, PATH]}}}"),
     ],
 )
-def test_the_disk_is_not_read(tmp_path, keys, top):
+def test_loading_a_bundle_never_reads_the_disk(tmp_path, keys, top):
     """The error is the same whether or not the file exists."""
     path = tmp_path / "outside"
     keys, top = (text.replace("PATH", str(path)) for text in (f"image: web, {keys}", top))

@@ -1,4 +1,4 @@
-"""The operator's tool reads the wish for machines; what comes of it is an event."""
+"""The scale hook receives node recommendations, and its result becomes an event."""
 
 from __future__ import annotations
 
@@ -48,7 +48,9 @@ class Minute(SystemClock):
         ("cat >$0; echo no money >&2; exit 3", EventLevel.WARNING, "no money"),
     ],
 )
-async def test_a_wish_is_told(tmp_path, script, level, text):
+async def test_the_scale_hook_gets_a_recommendation_and_its_result_is_an_event(
+    tmp_path, script, level, text
+):
     """It is told once while tasks wait, and its failure stops nobody."""
     path = tmp_path / "wish.json"
     clock = Minute()

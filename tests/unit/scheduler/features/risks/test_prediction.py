@@ -31,7 +31,7 @@ N1, N2, N3 = map(node_id, (1, 2, 3))
 THREE_MANAGERS = Managers((N1, N2, N3), 3, (N1, N2, N3))
 
 
-def test_capacity_and_its_fix():
+def test_the_suggested_node_removes_a_capacity_risk():
     """The suggested node removes the risk."""
     large = {"reservations": reserving(cpus=3)}
     risks = Cluster().run("web", 1, 2, 3, **large).predict()
@@ -48,7 +48,7 @@ def test_nothing_is_rescheduled_without_quorum():
     assert [(r.if_lost, r.services) for r in outages] == [("n1", ()), ("n1", ("one",))]
 
 
-def test_local_volumes():
+def test_a_local_volume_is_an_outage_or_data_loss_risk():
     """A service waits for its data, or starts without it."""
     assert "copies: 2" in Cluster().run("db", 1, data=True).predict()["n1 outage volume"]
     accepting = ServiceExtensions(volume_loss=VolumeLoss.ACCEPT)
@@ -58,7 +58,7 @@ def test_local_volumes():
 @pytest.mark.parametrize(
     ("zones", "age_s", "outages"), [("abc", 5, []), ("abc", 500, ["n1"]), ("aab", 5, ["zone a"])]
 )
-def test_replicated_volumes(zones, age_s, outages):
+def test_a_replica_prevents_an_outage_only_if_recent_and_in_another_zone(zones, age_s, outages):
     """A replica must be recent, and outside the lost zone."""
     state = VolumeReplication(True, (N2,), (WriteLease(b"x", (N2, N3), True),))
     cluster = Cluster(zones).run(
@@ -78,7 +78,7 @@ def test_replicated_volumes(zones, age_s, outages):
         ({N1, N2, N3}, (), "interruption replicas"),
     ],
 )
-def test_images(holders, unknown, expected):
+def test_an_image_missing_on_other_nodes_is_a_risk(holders, unknown, expected):
     """A node that did not respond may lack the image."""
     images = {"web:1": ImageCopies(frozenset(holders), frozenset(unknown))}
     assert set(Cluster().run("web", 1).predict(images=images)) == {f"n1 {expected}"}
@@ -94,7 +94,7 @@ def test_services_that_only_share_a_program_are_judged_alone():
     assert cluster.judge(1) == "refused"
 
 
-def test_sets():
+def test_a_set_has_an_outage_only_when_it_loses_quorum():
     """Only a lost majority is an outage, and members that are down count."""
     assert "volume move shop/etcd2 n3" in Cluster().run_set(1, 1, 2).predict()["n1 outage set"]
     assert Cluster().run_set(1, 2).predict()["n2 outage set"].startswith("add a third member")
@@ -113,7 +113,7 @@ def test_sets():
         (None, ["unknown"]),
     ],
 )
-def test_host_names(addresses, expected):
+def test_a_host_name_with_one_dns_record_is_a_risk(addresses, expected):
     """One record is a single point of failure; a foreign address cannot be judged."""
     cluster = Cluster().run(
         "web", 1, 2, dray=ServiceExtensions(ingress=(IngressRoute("shop.example.com", 80),))
@@ -126,7 +126,7 @@ def test_host_names(addresses, expected):
 
 
 @pytest.mark.parametrize(("members", "managers"), [((1, 2, 3), Managers()), ((), THREE_MANAGERS)])
-def test_drains_take_turns(members, managers):
+def test_only_the_first_of_two_drained_nodes_is_safe_to_stop(members, managers):
     """Of two drained nodes, only the first may go down."""
     cluster = Cluster().run_set(*members)
     cluster.drained = [2, 1]
@@ -134,7 +134,7 @@ def test_drains_take_turns(members, managers):
     assert verdicts == ["safe", "wait", "refused"]
 
 
-def test_a_drain_waits_for_what_is_temporary():
+def test_a_drain_waits_for_temporary_obstacles():
     """That is a member or manager that is down, and a task that has yet to move."""
     members, moving, pinned, empty = (
         Cluster().run_set(1, 2, 3),

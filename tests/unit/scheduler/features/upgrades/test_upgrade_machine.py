@@ -48,7 +48,7 @@ def test_an_external_etcd_is_left_alone():
         ("m2", UpgradeStep.ETCD, ["m2", "m3", "m1", "w01", "w02", "m2:3.5.30"]),
     ],
 )
-def test_a_failed_step_stops_it(name, step, restarts):
+def test_a_failed_step_stops_the_upgrade(name, step, restarts):
     """No other node restarts, and a second attempt keeps the way back."""
     model = Model(etcd="3.5.16").start()
     model.broken = {(name, step)}
@@ -60,7 +60,7 @@ def test_a_failed_step_stops_it(name, step, restarts):
     assert model.upgrade.previous_version == OLD
 
 
-def test_a_failed_backup_stops_it():
+def test_a_failed_backup_stops_the_upgrade():
     """Nothing has changed by then."""
     after = machine.finish_backup(Model().start().upgrade, "there", "disk full")
     assert (after.phase, after.failure) == (STOPPED, "the backup failed: disk full")
@@ -75,7 +75,7 @@ def test_a_retry_keeps_the_backup_of_the_old_release():
     assert machine.count_backups_kept(model.start().upgrade, model.facts) == 20
 
 
-def test_it_stops_when_an_upgraded_worker_disappears():
+def test_the_upgrade_stops_when_an_upgraded_worker_disappears():
     """The release may crash some time after its start."""
     model = Model(1, 3).start()
     while "w01" not in model.upgrade.switched:
@@ -85,7 +85,7 @@ def test_it_stops_when_an_upgraded_worker_disappears():
     assert model.restarts == ["m1", "w01"]
 
 
-def test_it_is_not_done_while_an_upgraded_node_is_gone():
+def test_the_upgrade_is_not_done_while_an_upgraded_node_is_gone():
     """Not even if that happens after the last switch."""
     model = Model(1, 1).start()
     while model.upgrade.phase is not UpgradePhase.ETCD:
@@ -108,7 +108,7 @@ def test_a_daemon_that_crashes_after_its_trial_stops_an_upgrade_but_no_rollback(
     assert model.restarts == ["m1", "m1"]
 
 
-def test_a_restored_backup_does_not_continue_it():
+def test_a_restored_backup_does_not_continue_the_upgrade():
     """Its own backup contains the running upgrade."""
     model = Model().start()
     model.generation += 1

@@ -70,7 +70,7 @@ def test_extended_leases_of_the_last_upgrade_are_not_forgotten():
         (replace(LAST, is_rollback=True, version="0.0.5"), (OLD, ())),
     ],
 )
-def test_the_way_back_is_the_last_other_release_of_the_whole_cluster(last, previous):
+def test_the_rollback_target_is_the_last_complete_other_release(last, previous):
     """Never one whose upgrade stopped half-way, and never the new release itself."""
     upgrade = start_upgrade(last, REQUEST, FACTS)
     assert (upgrade.previous_version, upgrade.previous_bundles) == previous
@@ -84,9 +84,7 @@ def test_the_way_back_is_the_last_other_release_of_the_whole_cluster(last, previ
         ({"m1": NEW}, ""),
     ],
 )
-def test_without_a_record_the_way_back_is_the_release_of_the_leader_or_a_manager(
-    versions, previous
-):
+def test_without_a_record_the_rollback_target_is_a_managers_release(versions, previous):
     """Workers may lag behind."""
     model = Model(1, 0)
     for name, version in versions.items():

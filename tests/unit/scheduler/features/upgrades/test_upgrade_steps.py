@@ -179,7 +179,7 @@ def test_an_absent_worker_is_awaited_briefly(upgrade, after):
         (SWITCHING, replace(observe(), generation=2), "restored"),
     ],
 )
-def test_a_failure_stops_it_at_once(upgrade, facts, reason):
+def test_a_failure_stops_the_upgrade_at_once(upgrade, facts, reason):
     """The record says why."""
     stopped = advance(upgrade, facts, 0.0)
     assert reason in stopped.failure

@@ -350,7 +350,7 @@ def test_each_replica_waits_only_for_the_writer_of_its_own_volume():
 # ---- hosts
 
 
-def test_a_host_is_probed_by_its_next_seven_peers():
+def test_a_host_is_probed_by_its_seven_ring_successors():
     """The ring wraps around."""
     ring = [node_id(number) for number in (1, 2, 3, 4, 5, 6, 8, 9, 10)]
     assert list_probing_peers(ring, node_id(7)) == [node_id(n) for n in (8, 9, 10, 1, 2, 3, 4)]

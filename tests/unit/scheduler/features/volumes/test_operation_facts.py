@@ -404,7 +404,7 @@ def test_a_plain_volume_moves_from_its_current_copy():
         (silence(SINGLE, N2), "", N2, FailedPrecondition, "n2 does not respond"),
     ],
 )
-def test_refused_moves_of_plain_volumes(view, source, target, error, cause):
+def test_unsafe_moves_of_plain_volumes_are_refused(view, source, target, error, cause):
     """A stale copy must not replace the current one."""
     with pytest.raises(error, match=cause):
         intents.find_transfer_source(view, DATA, source, target)

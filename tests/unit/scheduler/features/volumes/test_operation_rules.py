@@ -275,7 +275,7 @@ def test_every_step_runs_if_nothing_is_in_its_way(kind, step):
 
 
 @pytest.mark.parametrize(("kind", "step"), [("merge", Step.STOP), (Kind.MOVE, "merging")])
-def test_a_step_of_a_later_release_is_left_alone(kind, step):
+def test_an_unknown_step_of_a_later_release_is_left_alone(kind, step):
     """Only a user ends it."""
     assert "later release" in decide(at(kind, step), obsolete="it is gone").reason
     assert decide(at(kind, step, is_cancelled=True)).startswith("ABORTED")

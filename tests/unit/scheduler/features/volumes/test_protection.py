@@ -105,7 +105,7 @@ def test_every_lease_that_may_be_enforced_must_be_revoked() -> None:
 
 
 @pytest.mark.parametrize(("loss_s", "is_refused"), [(60.0, False), (60.1, True), (None, True)])
-def test_the_loss_is_at_most_volume_loss(loss_s, is_refused) -> None:
+def test_a_failover_that_would_exceed_volume_loss_is_refused(loss_s, is_refused) -> None:
     """An unknown one is too much."""
     view = lose(protected())
     reason = explain_excess_loss(view, group_of(view), Takeover(N2, PoolSnapshot(), loss_s))
@@ -148,7 +148,7 @@ def test_nothing_fails_over_while_the_host_is_up() -> None:
 
 
 @pytest.mark.parametrize(("is_host_up", "is_due"), [(None, False), (False, True)])
-def test_a_later_leader_needs_evidence_that_such_a_host_is_off(is_host_up, is_due) -> None:
+def test_a_new_leader_needs_evidence_that_a_daemonless_host_is_off(is_host_up, is_due) -> None:
     """Its peers may have forgotten it."""
     view = with_node(store_remains(lose(protected(), is_host_up=True)), N1, is_host_up=is_host_up)
     assert is_failover_due(view, group_of(view)) is is_due
@@ -156,7 +156,7 @@ def test_a_later_leader_needs_evidence_that_such_a_host_is_off(is_host_up, is_du
 
 @pytest.mark.parametrize(("silent_s", "is_due"), [(3.0, False), (29.9, False), (30.0, True)])
 @pytest.mark.parametrize("condition", [NodeCondition.DOWN, NodeCondition.AGENT_DOWN])
-def test_such_a_host_is_not_off_because_its_link_is_down_briefly(condition, silent_s, is_due):
+def test_a_brief_link_loss_does_not_mark_a_daemonless_host_as_off(condition, silent_s, is_due):
     """Its writer may have no fence, also before the node counts as down."""
     view = with_node(lose(protected(), for_s=15.0, is_host_up=True), N1, condition=condition)
     view = lose(store_remains(view), is_host_up=False, host_silent_since_unix_s=NOW_S - silent_s)
@@ -220,7 +220,7 @@ def test_files_in_an_anonymous_volume_are_never_left_behind() -> None:
         (Mount(MountKind.TMPFS, "", "/data"), True),
     ],
 )
-def test_another_mount_at_that_path_ends_the_problem(mount, is_blocked) -> None:
+def test_another_mount_at_its_path_resolves_an_anonymous_volume_problem(mount, is_blocked) -> None:
     """Also while the node is down, which is how a user gives those files up."""
     view = lose(store_remains(with_node(protected(), N1, anonymous_data=ANONYMOUS)))
     spec = service()
@@ -286,7 +286,7 @@ def test_the_promise_includes_the_writes_of_one_more_lease() -> None:
 @pytest.mark.parametrize(
     "view", [lose(protected(), N3, for_s=5.0), with_state(protected(), leases=())]
 )
-def test_a_passing_obstacle_ends_the_promise_but_is_no_problem_yet(view) -> None:
+def test_a_transient_obstacle_suspends_failover_but_is_no_problem_yet(view) -> None:
     """A witness restarts, or the lease is about to be acquired."""
     assert not describe(view).is_failover_armed
     since_s = None if group_of(view).volumes[0].state.leases else 99.0

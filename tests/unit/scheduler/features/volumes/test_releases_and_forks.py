@@ -176,7 +176,7 @@ def test_a_fork_into_a_new_project_is_pinned_and_not_converted(shop):
     assert (pin.node_id, pin.is_made, pin.replication) == (node_id(1), True, None)
 
 
-def test_refused_forks(shop):
+def test_a_fork_needs_a_replicated_source_and_an_unused_destination(shop):
     """The source must be replicated, and the destination another volume that is not in use."""
     with pytest.raises(FailedPrecondition, match="not a replicated volume") as caught:
         fork(shop, "shop/cache")

@@ -327,7 +327,7 @@ def test_a_fork_warns_that_it_copies_only_a_part_of_a_group():
     assert warning.startswith("shop/data shares a service with shop/wal;")
 
 
-def test_only_a_replicated_volume_is_a_source():
+def test_only_a_replicated_volume_can_be_forked():
     """Others have no snapshots."""
     jobs, copy = (find_policy_volume(SHOP.snapshot, "shop", name) for name in ("jobs", "copy"))
     assert forks.find_fork_source(SHOP.snapshot, jobs).pin == JOBS
@@ -428,7 +428,7 @@ def test_only_projects_with_replicas_take_snapshots():
     assert not releases.list_project_groups(list_groups(SHOP.snapshot), "bank")
 
 
-def test_a_new_lineage_continues_the_last_16():
+def test_a_new_lineage_remembers_its_last_16_ancestors():
     """So their replicas are no remnants."""
     state = VolumeReplication(promotions=tuple(ReplicaPromotion(n, "", "s") for n in range(16)))
     pin = releases.pin_new_lineage(SINGLE.snapshot, replace(PLAIN, replication=state), "t", 9.0)

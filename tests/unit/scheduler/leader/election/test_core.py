@@ -87,7 +87,7 @@ class Rig:
         assert effects == [PersistEpoch(Epoch(1, created)), StartTerm(Epoch(1, created))]
 
 
-def test_it_asks_for_a_lease_and_campaigns_for_a_free_key() -> None:
+def test_a_scheduler_gets_a_lease_and_campaigns_for_a_free_key() -> None:
     """From the start to the term: lease, campaign, term, with the epoch of the key."""
     rig = Rig()
     rig.lead()
@@ -95,7 +95,7 @@ def test_it_asks_for_a_lease_and_campaigns_for_a_free_key() -> None:
     assert rig.machine.lease_valid_until_s == START_S + TTL_S
 
 
-def test_it_follows_while_somebody_leads() -> None:
+def test_a_scheduler_follows_while_a_leader_exists() -> None:
     """A leader key that is there is left alone."""
     rig = Rig()
     effects = rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(leader()))
@@ -103,7 +103,7 @@ def test_it_follows_while_somebody_leads() -> None:
     assert rig.tell(seen(None)) == [Campaign(LEASE, 1)]
 
 
-def test_it_does_nothing_twice_at_once() -> None:
+def test_an_operation_in_flight_is_not_requested_again() -> None:
     """An operation that is on its way is not asked for again."""
     rig = Rig()
     assert rig.tell(Tick(), Tick()) == [GrantLease(TTL_S)]
@@ -112,7 +112,7 @@ def test_it_does_nothing_twice_at_once() -> None:
     assert rig.pass_time(0.1) == []
 
 
-def test_a_failed_grant_is_tried_again() -> None:
+def test_a_failed_lease_request_is_retried() -> None:
     """Without a lease there is nothing to lead with, so it is asked for until there is one."""
     rig = Rig()
     rig.tell(Tick())
@@ -213,7 +213,7 @@ def test_nobody_campaigns_while_the_old_term_is_ending() -> None:
     assert rig.tell(TermEnded()) == [Campaign(LEASE, 1)]
 
 
-def test_an_unnoticed_victory_is_a_victory() -> None:
+def test_a_won_campaign_leads_even_if_its_response_is_lost() -> None:
     """The answer to the campaign was lost, the store shows our key with our lease: we lead."""
     rig = Rig()
     rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(), CampaignFailed(StoreRevision(0)))
@@ -223,7 +223,7 @@ def test_an_unnoticed_victory_is_a_victory() -> None:
     assert rig.tell(CampaignWon(LEASE, 1, StoreRevision(61))) == []
 
 
-def test_an_unnoticed_victory_below_an_epoch_that_was_met_is_none() -> None:
+def test_a_win_below_a_seen_epoch_starts_no_term() -> None:
     """No term begins that would have to end at once: the key is brought down instead."""
     rig = Rig()
     own = leader(ME, lease=LEASE, created=55)
@@ -256,7 +256,7 @@ def test_proof_of_death_revokes_the_leaders_lease_once() -> None:
     assert rig.tell(RevokeAttempted(), seen(None, revision=62)) == [Campaign(LEASE, 1)]
 
 
-def test_an_earlier_life_of_this_scheduler_is_dead() -> None:
+def test_a_restarted_scheduler_does_not_wait_for_its_old_lease() -> None:
     """After a restart nobody waits for the lease of the process that is gone."""
     rig = Rig()
     earlier = leader(ME, lease=OTHER_LEASE)
@@ -265,7 +265,7 @@ def test_an_earlier_life_of_this_scheduler_is_dead() -> None:
     assert effects == [GrantLease(TTL_S), PersistEpoch(Epoch(1, 50)), revoke]
 
 
-def test_who_met_a_higher_epoch_does_not_lead() -> None:
+def test_a_scheduler_that_saw_a_higher_epoch_does_not_lead() -> None:
     """The store went back behind what was met: the operator is told, nobody leads."""
     rig = Rig(highest=Epoch(1, 500))
     effects = rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(revision=60))
@@ -297,7 +297,7 @@ def test_a_lease_that_comes_while_stopping_is_given_back() -> None:
     ]
 
 
-def test_a_victory_with_a_lease_that_is_gone_is_none() -> None:
+def test_a_win_with_an_expired_lease_starts_no_term() -> None:
     """The key went with the lease before the answer came."""
     rig = Rig()
     rig.tell(Tick(), LeaseGranted(LEASE, TTL_S, START_S), seen(), LeaseEnded(LEASE))
@@ -306,7 +306,7 @@ def test_a_victory_with_a_lease_that_is_gone_is_none() -> None:
     assert rig.machine.role is Role.FOLLOWING
 
 
-def test_a_leader_whose_store_went_back_leads_no_longer() -> None:
+def test_a_leader_steps_down_when_its_store_is_rolled_back() -> None:
     """A store restored from a backup may still hold the leader's key: it is given up all the same.
 
     Nobody leads until the generation was raised.
@@ -327,7 +327,7 @@ def test_a_leader_whose_store_went_back_leads_no_longer() -> None:
     assert Campaign(NEXT_LEASE, 2) in rig.tell(seen(revision=82, generation=2))
 
 
-def test_a_store_that_was_seen_further_before_the_start_is_not_led() -> None:
+def test_a_store_rollback_is_remembered_across_restarts() -> None:
     """It remembers that over restarts, and although the store has grown past it since."""
     machine = ElectionStateMachine(ElectionConfig(ME, TTL_S), position=Epoch(1, 100))
     machine.handle(LeaseGranted(LEASE, TTL_S, START_S), START_S)

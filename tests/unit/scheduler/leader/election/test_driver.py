@@ -163,7 +163,7 @@ async def test_a_lost_answer_to_the_campaign_costs_nothing(
     await failing
 
 
-async def test_who_wins_too_late_leads_another_time(
+async def test_a_win_after_lease_expiry_leads_only_in_a_later_term(
     member: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A disk that stands still for longer than the lease lasts ends a term before it begins."""
@@ -194,9 +194,7 @@ async def test_a_revoked_lease_ends_the_term(member: Member, data: MemoryData) -
         assert member.leading == 1
 
 
-async def test_a_higher_epoch_than_the_stores_is_complained_about(
-    member: Member, data: MemoryData
-) -> None:
+async def test_a_seen_epoch_above_the_stores_is_reported(member: Member, data: MemoryData) -> None:
     """A scheduler that has seen a later store does not lead with an older one, and says so."""
     await member.memory.remember(Epoch(1, 10_000))
     async with member.running():
@@ -221,7 +219,9 @@ async def test_a_failing_leader_gives_its_key_back(member: Member, data: MemoryD
     await asyncio.wait({mirroring})
 
 
-async def test_a_dead_leaders_address_proves_it(member: Member, data: MemoryData) -> None:
+async def test_a_refused_connection_proves_the_leader_dead(
+    member: Member, data: MemoryData
+) -> None:
     """While something listens there is no proof; when the address refuses, there is."""
     connections: asyncio.Queue[asyncio.StreamWriter] = asyncio.Queue()
     server = await asyncio.start_server(
@@ -250,7 +250,7 @@ async def test_a_dead_leaders_address_proves_it(member: Member, data: MemoryData
     await asyncio.wait(tasks)
 
 
-def test_the_memory_outlives_the_process(tmp_path: Path) -> None:
+def test_id_and_highest_epoch_survive_a_restart(tmp_path: Path) -> None:
     """Id and highest epoch come back; a lower epoch is no news; a second process is refused."""
     memory = StateFile.open(tmp_path, CountingIds(5))
     asyncio.run(memory.remember(Epoch(2, 7)))

@@ -26,7 +26,7 @@ def ticks(schedule: Schedule, start: str, end: str) -> list[str]:
     return found
 
 
-def test_fields_seconds_and_intervals() -> None:
+def test_cron_fields_seconds_and_intervals_give_the_expected_ticks() -> None:
     """Five fields are minutes, a sixth in front is seconds; intervals do not depend on a start."""
     noon = unix_s("2026-01-31 12:00")
     assert Schedule.parse("0 0 * * *").next_time_after(noon) == noon + 12 * 3600
@@ -54,7 +54,7 @@ FORWARD, BACK = ("2026-03-29 00:30", "2026-03-30 04:00"), ("2026-10-25 01:00", "
         ("@every 3600s", (BACK[0], "2026-10-25 03:00"), "25. 00:00, 25. 01:00, 25. 02:00"),
     ],
 )
-def test_the_nights_in_which_berlin_changes_its_clocks(
+def test_daylight_saving_changes_neither_skip_nor_repeat_runs(
     text: str, night: tuple[str, str], expected: str
 ) -> None:
     """A daily job runs once in both nights, an hourly one with each hour that passes."""
@@ -77,7 +77,7 @@ def test_ticks_do_not_depend_on_when_they_are_asked_for(text: str, day: str) -> 
         )
 
 
-def test_the_newest_tick_of_a_long_time() -> None:
+def test_the_latest_tick_after_a_long_gap_is_found_quickly() -> None:
     """A second's job that nobody led for a year costs no million steps."""
     start = unix_s("2026-01-01")
     year = start + 365 * 86_400
@@ -104,7 +104,7 @@ def test_the_newest_tick_of_a_long_time() -> None:
         ("0 0 * * *", "../../etc/passwd", "no time zone"),
     ],
 )
-def test_what_has_no_ticks_is_refused(text: str, zone: str, message: str) -> None:
+def test_a_schedule_that_never_fires_is_refused(text: str, zone: str, message: str) -> None:
     """Nothing waits for a time that never comes."""
     with pytest.raises(InvalidRequest, match=message):
         Schedule.parse(text, zone)

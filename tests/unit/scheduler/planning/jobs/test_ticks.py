@@ -30,7 +30,7 @@ def test_a_tick_is_decided_once() -> None:
         (Overlap.REPLACE, (0.0, True, 720.0)),
     ],
 )
-def test_what_a_tick_does_while_a_run_is_under_way(
+def test_a_tick_during_a_run_follows_the_overlap_policy(
     overlap: Overlap, expected: tuple[float, bool, float]
 ) -> None:
     """Two that wait are one run, for the later tick; what is skipped is told."""
@@ -46,7 +46,7 @@ def test_what_a_tick_does_while_a_run_is_under_way(
 
 
 @pytest.mark.parametrize(("missed", "runs"), [(MissedTicks.ONCE, True), (MissedTicks.SKIP, False)])
-def test_ticks_that_nobody_saw(missed: MissedTicks, runs: bool) -> None:
+def test_missed_ticks_run_once_or_are_skipped(missed: MissedTicks, runs: bool) -> None:
     """After an hour without a leader the job runs once, or waits for its next time."""
     clockwork = SchedulePolicy(Schedule.parse("*/10 * * * *"), missed=missed)
     ticks = advance_ticks(clockwork, START, 600.0 + 3_590.0, is_busy=False)

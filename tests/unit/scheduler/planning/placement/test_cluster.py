@@ -36,7 +36,7 @@ def test_an_empty_cluster_has_columns_of_no_rows() -> None:
     assert dict(view.replica_counts) == {}
 
 
-def test_free_is_what_running_tasks_leave() -> None:
+def test_free_capacity_is_total_minus_running_tasks() -> None:
     """Every task of a share is counted, in every resource, and the service's column counts it."""
     asked = ResourceReservations(cpu_millis=10, memory_bytes=20, disk_bytes=30, pids=40)
     capacity = NodeCapacity(100, 100, 100, 100, tasks_max=5)
@@ -46,7 +46,7 @@ def test_free_is_what_running_tasks_leave() -> None:
     assert view.replica_counts == {a_key("web"): {node_id(1): 3}, a_key("db"): {node_id(1): 1}}
 
 
-def test_a_node_that_shrank_has_less_than_nothing() -> None:
+def test_a_node_that_shrank_has_negative_free_capacity() -> None:
     """A deficit is kept as such, and stays a number however large it is."""
     asked = ResourceReservations(cpu_millis=10, memory_bytes=HUGE)
     running = (a_share("web", 500, asked),)
@@ -55,7 +55,7 @@ def test_a_node_that_shrank_has_less_than_nothing() -> None:
     assert view.free[0, 1] < -HUGE // 4
 
 
-def test_what_is_not_reported_is_unlimited_and_stays_so() -> None:
+def test_an_unreported_resource_stays_unlimited() -> None:
     """Disk and pids of 0 mean no limit; taking from them leaves them unlimited."""
     asked = ResourceReservations(cpu_millis=1, disk_bytes=HUGE, pids=HUGE)
     view = build_placement_view([a_placement_node(1, cpus=1, running=(a_share("web", 3, asked),))])

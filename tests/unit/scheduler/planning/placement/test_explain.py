@@ -54,7 +54,7 @@ def refused(nodes: list[PlacementNode], group: TaskGroup) -> UnplacedSlots:
     return place(build_placement_view(nodes), [group]).unplaced[0]
 
 
-def test_the_nearest_node_and_the_change_that_fits(check_text) -> None:
+def test_an_explanation_names_the_closest_node_and_what_would_fit(check_text) -> None:
     """Of nodes that lack something the one that lacks least is named, with what would fit."""
     nodes = [a_placement_node(1, cpus=1), a_placement_node(2, cpus=3, memory_gib=1)]
     group = a_group(a_service(reservations=reserving(cpus=3.5, memory_gib=1)))
@@ -110,7 +110,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_every_reason_has_its_words(name: str, check_text) -> None:
+def test_every_reason_has_advice_with_its_compose_key(name: str, check_text) -> None:
     """The advice names the key of the file that is in the way, and what would change it."""
     capacity = NodeCapacity(
         4000,
@@ -126,7 +126,7 @@ def test_every_reason_has_its_words(name: str, check_text) -> None:
     check_text(found.explanation)
 
 
-def test_reasons_that_hang_on_the_node(check_text) -> None:
+def test_node_specific_reasons_are_explained(check_text) -> None:
     """Taints, ports, limits of replicas, pins, addresses and readiness are explained too."""
     port = PublishedPort(80, 80, mode=PublishMode.HOST)
     on_port = a_service(ports=(port,))
@@ -155,7 +155,7 @@ def test_reasons_that_hang_on_the_node(check_text) -> None:
     check_text([*advices, refused([a_placement_node(1)], pinned).explanation])
 
 
-def test_who_waits_for_a_household_is_told_who_belongs_to_it(check_text) -> None:
+def test_a_pending_colocation_group_lists_its_members(check_text) -> None:
     """Also when it follows data that is on a node without room, or that takes nothing."""
     spec = a_service(reservations=reserving(cpus=2))
     tasks = ((a_key("db"), spec, 1), (a_key("web"), spec, 1))
@@ -182,7 +182,7 @@ def advice(
 CPUS = 'deploy.resources.reservations.cpus: "{}" would fit{}'
 
 
-def test_what_would_fit_fits_all_that_wait() -> None:
+def test_the_suggested_reservation_fits_all_pending_tasks() -> None:
     """The largest amount with which every waiting task has room, on whichever nodes."""
     two = [a_placement_node(1, cpus=3), a_placement_node(2, cpus=2)]
     big = a_service(reservations=reserving(cpus=3.5))
@@ -196,7 +196,7 @@ def test_what_would_fit_fits_all_that_wait() -> None:
     assert advice(two, big, 2, pinned=True) == CPUS.format("1.5", " all 2")
 
 
-def test_what_else_is_lacking_bounds_how_many_fit() -> None:
+def test_other_limits_bound_how_many_tasks_would_fit() -> None:
     """Memory, addresses, ports and limits per node stay as they are; what fits is counted."""
     node = a_placement_node(1, cpus=3, memory_gib=2)
     both = a_service(reservations=reserving(cpus=3.5, memory_gib=1))
@@ -216,7 +216,7 @@ def test_what_else_is_lacking_bounds_how_many_fit() -> None:
     assert advice([node], kept_apart, 2) == CPUS.format("3", " 1 of 2")
 
 
-def test_those_that_run_come_to_ask_for_as_little() -> None:
+def test_running_tasks_count_as_free_only_if_they_stop_first() -> None:
     """What they have counts as free when they make way first, and only then."""
     asked = reserving(memory_gib=3)
     running = replace(a_share(count=2), reservations=asked)

@@ -89,7 +89,7 @@ changes = st.tuples(
 
 @pytest.mark.unmeasured
 @given(rounds=st.lists(st.lists(changes, max_size=3), max_size=3))
-def test_a_folded_view_says_what_a_new_one_says(
+def test_an_incrementally_updated_view_equals_a_fresh_one(
     rounds: list[list[tuple[int, tuple[int, ...], bool, bool]]],
 ) -> None:
     """Whatever changes, appears and goes: columns, sums and a placement are those of a new view."""
@@ -110,7 +110,7 @@ def test_a_folded_view_says_what_a_new_one_says(
         assert place(view, groups).placed == place(fresh, groups).placed
 
 
-def test_small_rounds_keep_what_was_computed() -> None:
+def test_cached_ranks_give_the_same_placement_as_fresh_ones() -> None:
     """With much running, a round by the kept ranks places as one that has kept nothing."""
     nodes = [a_node(number, (2, 2)) for number in range(1, 40)]
     view = build_placement_view(nodes)
@@ -128,7 +128,7 @@ def test_small_rounds_keep_what_was_computed() -> None:
     assert followed > 20  # a lineage ends when much has changed
 
 
-def test_two_views_can_follow_one() -> None:
+def test_two_views_derived_from_one_are_independent() -> None:
     """Of two views folded from one, each keeps its own columns."""
     view = build_placement_view([a_node(number, (2, 2)) for number in range(1, 40)])
     place(view, [a_group(SPECS[0])])
@@ -156,7 +156,7 @@ def test_two_placers_at_a_time_do_not_disturb_each_other() -> None:
     assert place(view, groups).placed == expected
 
 
-def test_threads_share_a_lineage() -> None:
+def test_concurrent_threads_get_the_same_placement_from_a_shared_cache() -> None:
     """Many rounds at once on one view, and on the one folded from it, give what one alone gives."""
     view = build_placement_view([a_node(number, (2, 2)) for number in range(1, 40)])
     views = [view, update_placement_view(view, [a_node(1, (3, 1))])]

@@ -49,7 +49,7 @@ def evicted(nodes: list[PlacementNode], *groups: TaskGroup) -> list[tuple[str, s
     return [(names[each.node_id], each.service.service, each.count) for each in result.evictions]
 
 
-def test_the_lowest_victims_come_first() -> None:
+def test_the_lowest_priority_tasks_are_preempted_first() -> None:
     """A node with tasks of the lowest priority makes room, though another has fewer to end."""
     nodes = [
         a_placement_node(1, running=(share(spec("mid", 4, 5)),)),
@@ -58,7 +58,7 @@ def test_the_lowest_victims_come_first() -> None:
     assert evicted(nodes, a_group(spec("web", 2, 9, preempts=True))) == [("n2", "low", 2)]
 
 
-def test_the_fewest_victims_of_equal_rank() -> None:
+def test_the_fewest_tasks_of_equal_priority_are_preempted() -> None:
     """One large task ends rather than two small ones."""
     nodes = [
         a_placement_node(1, running=(share(spec("small", 1), 4),)),
@@ -67,7 +67,7 @@ def test_the_fewest_victims_of_equal_rank() -> None:
     assert evicted(nodes, a_group(spec("web", 2, 9, preempts=True))) == [("n2", "large", 1)]
 
 
-def test_the_slot_waits_and_its_room_is_kept() -> None:
+def test_freed_capacity_is_reserved_for_the_preempting_slot() -> None:
     """The slot stays unplaced until the victims ended; nobody else gets their room, or its own."""
     nodes = [a_placement_node(1, running=(share(spec("low", 3)),))]
     groups = [a_group(spec("web", 3, 9, preempts=True)), a_group(spec("later", 1))]
@@ -80,7 +80,7 @@ def test_the_slot_waits_and_its_room_is_kept() -> None:
     assert len(result.unplaced) == 2
 
 
-def test_what_is_ending_already_is_waited_for() -> None:
+def test_victims_that_are_already_stopping_are_waited_for() -> None:
     """Victims that were told to end in an earlier round are not followed by others."""
     nodes = [a_placement_node(1, running=(share(spec("low", 2), 2, ending=1),))]
     assert evicted(nodes, a_group(spec("web", 2, 9, preempts=True))) == []
@@ -96,19 +96,19 @@ def test_other_projects_are_left_alone_by_default(across: bool) -> None:
 
 
 @pytest.mark.parametrize(("priority", "preempts"), [(5, True), (4, True), (9, False)])
-def test_equals_and_those_who_may_not_displace_nobody(priority: int, preempts: bool) -> None:
+def test_preemption_needs_opt_in_and_a_higher_priority(priority: int, preempts: bool) -> None:
     """Equal and higher priorities are never displaced, and nobody is without `preempt`."""
     nodes = [a_placement_node(1, running=(share(spec("db", 4, 5)),))]
     assert evicted(nodes, a_group(spec("web", 2, priority, preempts=preempts))) == []
 
 
-def test_conditions_are_not_made_room_for() -> None:
+def test_nothing_is_preempted_on_an_ineligible_node() -> None:
     """A node that the task could not run on anyway keeps its tasks."""
     nodes = [a_placement_node(1, accepts_new=False, running=(share(spec("low", 4)),))]
     assert evicted(nodes, a_group(spec("web", 2, 9, preempts=True))) == []
 
 
-def test_gpus_are_freed_where_it_is_known_who_has_them() -> None:
+def test_tasks_that_hold_the_needed_gpus_are_preempted_together() -> None:
     """The tasks of a share that hold the devices end together."""
     asked = ResourceReservations(gpu=GpuRequest())
     low = a_service("low", reservations=asked)
@@ -122,7 +122,7 @@ def test_gpus_are_freed_where_it_is_known_who_has_them() -> None:
     assert evicted([unknown], a_group(web)) == []
 
 
-def test_each_slot_gets_its_own_room() -> None:
+def test_each_slot_preempts_its_own_victims() -> None:
     """Several slots displace tasks for each of them, as long as there are any."""
     nodes = [a_placement_node(number, running=(share(spec("low", 2), 2),)) for number in (1, 2)]
     group = a_group(spec("web", 2, 9, preempts=True), 5)
@@ -135,7 +135,9 @@ running = st.lists(
 
 
 @given(loads=st.lists(running, min_size=1, max_size=3), cpus=st.integers(1, 8))
-def test_no_better_way_exists(loads: list[list[tuple[int, int, int]]], cpus: int) -> None:
+def test_the_chosen_victim_set_is_optimal(
+    loads: list[list[tuple[int, int, int]]], cpus: int
+) -> None:
     """Of all sets of victims on one node, none is lower, or as low and smaller."""
     nodes = []
     for number, shares in enumerate(loads, start=1):

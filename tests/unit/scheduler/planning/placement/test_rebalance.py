@@ -90,7 +90,7 @@ def test_compaction_keeps_within_its_budget() -> None:
 
 
 @pytest.mark.parametrize("kind", ["pinned", "singleton", "job", "unknown", "ending"])
-def test_what_must_stay_stays(kind: str) -> None:
+def test_unmovable_tasks_are_not_moved(kind: str) -> None:
     """Data, single copies, jobs, what is ending and what nothing is known of are not moved."""
     spec = a_service(reservations=reserving(cpus=1))
     if kind == "singleton":
@@ -137,7 +137,7 @@ def test_rebalancing_uses_a_node_that_returned() -> None:
     )
 
 
-def test_a_service_that_is_being_replaced_is_not_evened_out() -> None:
+def test_a_service_under_rollout_is_not_rebalanced() -> None:
     """Tasks of two revisions on one node are left to the rollout."""
     specs = [a_service(reservations=reserving(cpus=size)) for size in (1, 2)]
     nodes = [
@@ -152,7 +152,7 @@ def replicas(count: int, of: ServiceSpec) -> ServiceSpec:
     return replace(of, mode=ServiceMode(replicas=count))
 
 
-def test_replicas_go_apart_before_load_is_looked_at() -> None:
+def test_spreading_replicas_takes_precedence_over_load() -> None:
     """A full node without a replica gets one from an emptier node that has two."""
     web = replicas(3, a_service(reservations=reserving(cpus=0.5)))
     db = a_service("db", reservations=reserving(cpus=3))
@@ -165,7 +165,7 @@ def test_replicas_go_apart_before_load_is_looked_at() -> None:
     assert (move.from_node, move.to_node) == (node_id(1), node_id(3))
 
 
-def test_tasks_without_reservations_are_evened_out_by_number() -> None:
+def test_tasks_without_reservations_are_balanced_by_count() -> None:
     """Most Compose files reserve nothing."""
     specs = [a_service(f"s{number}") for number in range(6)]
     nodes = [a_placement_node(1, running=tuple(map(share, specs))), a_placement_node(2)]
@@ -188,7 +188,7 @@ def test_small_tasks_are_not_worth_a_move() -> None:
     assert plan_moves(build_placement_view(nodes), 10, MoveGoal.REBALANCE).moves == ()
 
 
-def test_the_dearest_nodes_are_emptied_first() -> None:
+def test_the_most_expensive_nodes_are_emptied_first() -> None:
     """Of two nodes with a task each the one that costs more goes; the third has too many."""
     spec = a_service(reservations=reserving(cpus=1))
     prices = {1: ("0.10", 1), 2: ("0.50", 1), 3: ("0.10", 3)}
@@ -219,7 +219,7 @@ def test_no_node_gets_more_than_half_of_a_service() -> None:
     assert plan_moves(build_placement_view(nodes), 10).moves == ()
 
 
-def test_global_services_hold_no_node_open() -> None:
+def test_global_services_do_not_prevent_emptying_a_node() -> None:
     """An agent that runs everywhere ends with its node."""
     agent = a_service("agent", mode=ServiceMode(ServiceModeKind.GLOBAL, 0))
     spec = a_service(reservations=reserving(cpus=1))
@@ -229,7 +229,7 @@ def test_global_services_hold_no_node_open() -> None:
     assert plan.emptied_nodes == (move.from_node,)
 
 
-def test_a_node_that_takes_nothing_new_is_left_alone() -> None:
+def test_tasks_on_a_paused_node_are_not_moved() -> None:
     """What runs on a paused node stays, and a service that is named stays as well."""
     spec = a_service(reservations=reserving(cpus=1))
     paused = a_placement_node(1, accepts_new=False, running=(share(spec, 4),))
@@ -245,7 +245,7 @@ fleets = st.lists(
 
 
 @given(loads=fleets, budget=st.integers(0, 8), goal=st.sampled_from(MoveGoal))
-def test_every_step_is_possible(
+def test_every_planned_move_fits_and_stays_within_the_budget(
     loads: list[list[tuple[int, int]]], budget: int, goal: MoveGoal
 ) -> None:
     """Whatever the fleet: moves stay within the budget, each finds room, and the goal is served."""
@@ -267,7 +267,7 @@ def test_every_step_is_possible(
 
 
 @given(counts=st.lists(st.lists(st.integers(0, 4), min_size=3, max_size=3), min_size=2, max_size=5))
-def test_evening_out_comes_to_an_end(counts: list[list[int]]) -> None:
+def test_rebalancing_converges(counts: list[list[int]]) -> None:
     """No move undoes another: after a few looks there is nothing left to do."""
     wanted = [sum(each) for each in zip(*counts, strict=True)]
     specs = [

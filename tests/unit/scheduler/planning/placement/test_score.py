@@ -50,7 +50,7 @@ def rows(count: int) -> NDArray[np.intp]:
     return np.arange(count, dtype=np.intp)
 
 
-def test_value_is_what_still_fits() -> None:
+def test_a_nodes_value_is_the_tasks_that_still_fit() -> None:
     """Half a node that holds 2.5 tasks of half a node is worth 1.25 nodes per resource asked."""
     seen = columns([(1000, 1000)], free=[(1250, 9999)])
     mix = build_task_mix(seen, [demand(500, 0)], [3.0])
@@ -65,7 +65,7 @@ def test_last_whole_task_is_worth_more_than_its_units() -> None:
     assert values[1] - values[0] > (1 - AVERAGE_TASK_WEIGHT) * 0.5
 
 
-def test_useless_room_is_used_first() -> None:
+def test_fragmented_capacity_is_used_first() -> None:
     """A small task goes where the big ones of the mix no longer fit."""
     seen = columns([(1000,)] * 2, free=[(1000,), (400,)])
     mix = build_task_mix(seen, [demand(500), demand(100)], [10.0, 1.0])
@@ -89,7 +89,7 @@ def test_cpu_tasks_use_cpu_that_gpus_do_not_need() -> None:
     assert lost[0] == lost[1]
 
 
-def test_share_keeps_whole_devices_whole() -> None:
+def test_a_gpu_share_prefers_a_partly_used_device() -> None:
     """A share goes to the node with a device that is already broken."""
     seen = columns([(8000,)] * 2, gpus=[(1000, 1000), (500, 1000)])
     mix = build_task_mix(
@@ -99,7 +99,7 @@ def test_share_keeps_whole_devices_whole() -> None:
     assert lost[1] < lost[0]
 
 
-def test_models_that_are_asked_for_are_kept() -> None:
+def test_requested_gpu_models_are_kept_free() -> None:
     """A task that takes any model goes where nobody insists on the model."""
     seen = columns([(8000,)] * 2, gpus=[(1000,), (1000,)], models=[3, 1])
     picky = demand(100, gpus=1, millis=1000, models=1 << 3)
@@ -126,7 +126,7 @@ def test_blend_is_the_average_of_all_kinds() -> None:
     assert value_rows(seen, rows(1), mix)[0] == pytest.approx(expected)
 
 
-def test_no_task_is_worth_nothing() -> None:
+def test_an_empty_task_mix_scores_all_nodes_equally() -> None:
     """Before anything is known, all nodes are alike."""
     seen = columns([(1000,)] * 2, free=[(50,), (1000,)])
     mix = build_task_mix(seen, [], [])
@@ -143,7 +143,7 @@ def test_only_the_heaviest_kinds_count() -> None:
     assert mix.tasks_per_resource_unit.min() == 1 / (TASK_KINDS_MAX + 19)
 
 
-def test_device_choice() -> None:
+def test_a_share_gets_the_tightest_gpu_and_whole_requests_unused_ones() -> None:
     """A share gets the tightest device; whole ones are the first untouched; none is none."""
     devices = np.array([1000, 400, 300, -1], dtype=np.int64)
     assert choose_gpus(devices, demand(1, gpus=1, millis=300)).tolist() == [2]
@@ -161,7 +161,7 @@ amounts = st.tuples(st.integers(0, 4000), st.integers(0, 4000))
     kinds=st.lists(st.tuples(amounts, st.integers(0, 3)), min_size=1, max_size=6),
     gpus=st.integers(0, 1000),
 )
-def test_rows_are_scored_alone(
+def test_a_rows_score_is_independent_of_other_rows(
     free: list[tuple[int, ...]], kinds: list[tuple[tuple[int, int], int]], gpus: int
 ) -> None:
     """A row's score is the same alone and among others, with and without its value: caches hold.

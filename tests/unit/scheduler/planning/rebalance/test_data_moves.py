@@ -95,7 +95,7 @@ def change_pin(snapshot, **changes):
         (crowd_first_node(state=replace(POOLED, problem="its pool is full")), ""),
     ],
 )
-def test_which_services_begin_to_move(snapshot, moved):
+def test_only_one_eligible_service_with_data_moves_at_a_time(snapshot, moved):
     """One with data at a time, and none if others do, if it has not agreed, or is degraded."""
     run = advance(snapshot).moves.run
     moves = run.moves if run else ()

@@ -1,4 +1,4 @@
-"""More machines are wished for when tasks wait, fewer when machines have nothing to do."""
+"""More nodes are recommended when tasks are pending, fewer when nodes are idle."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ READY = ObservedState(
 )
 
 
-def test_more_when_tasks_wait() -> None:
+def test_more_nodes_are_recommended_when_tasks_are_pending() -> None:
     """Not at once, and not again before a new machine can have come."""
     snapshot = a_snapshot([a_record(a_service(reservations=reserving(cpus=2)))], {1: []})
     pending = {a_slot(1): "no node has 2 CPUs", a_slot(2): "no node has 2 CPUs"}
@@ -56,7 +56,7 @@ def test_more_when_tasks_wait() -> None:
     )
 
 
-def test_no_more_when_they_do_not_help() -> None:
+def test_no_more_nodes_are_recommended_if_the_last_did_not_help() -> None:
     """A machine came and everybody waits as before: it may go again, until there is a revision."""
     record = a_record(a_service())
     one, two, three = (
@@ -78,7 +78,7 @@ def test_no_more_when_they_do_not_help() -> None:
     assert found == ["more", "more", "more", "fewer", "more"]
 
 
-def test_fewer_when_machines_are_idle() -> None:
+def test_fewer_nodes_are_recommended_when_some_are_idle() -> None:
     """An agent that runs everywhere is no work, and a manager is never idle."""
     agent = a_service("agent", mode=ServiceMode(ServiceModeKind.GLOBAL, 0))
     tasks = {

@@ -1,4 +1,4 @@
-"""Moves that even out the nodes begin for a reason, go on a few at a time, and end."""
+"""Rebalancing runs start for a reason, move a few tasks at a time, and finish."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def moves_of(advance: RebalancingStep) -> tuple[TaskMove, ...]:
 
 
 @pytest.mark.parametrize("budget", [2, None])
-def test_a_new_node_is_a_reason_if_the_cluster_may_move_tasks(budget: int | None) -> None:
+def test_a_new_node_triggers_rebalancing_if_it_is_automatic(budget: int | None) -> None:
     """As many tasks begin to move as the budget allows, or a quarter; the event says why."""
     situation = a_situation(a_cluster(budget, settings=ON))
     assert is_rebalancing_due(situation)
@@ -90,7 +90,7 @@ def test_a_new_node_is_a_reason_if_the_cluster_may_move_tasks(budget: int | None
     assert "a node has joined or returned" in found.events[0].message
 
 
-def test_by_default_the_cluster_only_says_so() -> None:
+def test_by_default_rebalancing_is_only_suggested() -> None:
     """Nothing moves, and the same is not said twice."""
     snapshot = a_cluster()
     found = step(a_situation(snapshot))
@@ -109,7 +109,7 @@ def test_the_first_nodes_of_a_cluster_are_not_new() -> None:
     assert found == MovesRecord(node_ids=(*OLD, node_id(3)), is_usage_reviewed=True)
 
 
-def test_off_says_nothing_and_a_service_may_differ_from_the_cluster() -> None:
+def test_off_suggests_nothing_and_a_service_can_override_the_mode() -> None:
     """Its own word counts, in both directions."""
     off = RebalanceSettings(RebalanceMode.OFF)
     assert step(a_situation(a_cluster(settings=off))).events == ()
@@ -120,7 +120,7 @@ def test_off_says_nothing_and_a_service_may_differ_from_the_cluster() -> None:
     assert moves_of(step(a_situation(snapshot)))
 
 
-def test_another_leader_goes_on_where_the_last_one_was() -> None:
+def test_a_new_leader_resumes_the_run() -> None:
     """What is on the move is counted, and nothing begins twice."""
     snapshot = a_cluster(budget=1, order=True)
     begun = step(a_situation(snapshot)).record
@@ -155,7 +155,7 @@ def test_a_successor_that_fails_ends_and_its_service_is_left_alone() -> None:
     assert over.events[0].message.endswith("1 failed to move")
 
 
-def test_a_run_that_is_stopped_finishes_what_is_on_the_move() -> None:
+def test_a_stopped_run_finishes_its_current_moves() -> None:
     """It begins nothing further, and ends when that is done."""
     snapshot = a_cluster(budget=1, order=True)
     begun = step(a_situation(snapshot)).record
@@ -195,7 +195,9 @@ def test_nodes_are_emptied_one_after_the_other() -> None:
 @pytest.mark.parametrize(
     ("between", "is_looked"), [((22 * 60, 23 * 60), True), ((23 * 60, 4 * 60), False)]
 )
-def test_a_part_of_the_day(between: tuple[int, int], is_looked: bool) -> None:
+def test_rebalancing_is_due_only_within_its_time_window(
+    between: tuple[int, int], is_looked: bool
+) -> None:
     """The cluster acts in it alone, and looks once whenever it begins."""
     snapshot = a_cluster(settings=replace(ON, from_minute=between[0], until_minute=between[1]))
     assert is_rebalancing_due(a_situation(snapshot)) is is_looked
@@ -205,7 +207,7 @@ def test_a_part_of_the_day(between: tuple[int, int], is_looked: bool) -> None:
     assert not is_rebalancing_due(a_situation(replace(known, moves=looked), now_s=NOW_S + 60.0))
 
 
-def test_what_the_cluster_began_by_itself_stops_with_its_part_of_the_day() -> None:
+def test_an_automatic_run_stops_when_its_time_window_closes() -> None:
     """What is on the move is finished, and nothing further begins."""
     hour = replace(ON, from_minute=22 * 60, until_minute=23 * 60)
     snapshot = a_cluster(budget=1, settings=hour)
@@ -215,7 +217,7 @@ def test_what_the_cluster_began_by_itself_stops_with_its_part_of_the_day() -> No
     assert (found.run.moves_left, found.run.ended_unix_s) == (0, NOW_S + 3_600.0)
 
 
-def test_who_stays() -> None:
+def test_exclusive_colocated_and_zero_budget_services_are_unmovable() -> None:
     """What cannot run twice, what others are beside, and what has no budget."""
     near = Affinity(AffinityTarget.SERVICE, "cache", required=True)
     specs = [

@@ -16,7 +16,7 @@ from tests.support.builders import a_slot, node_id, task_id
 REVISION = ServiceRevision(1)
 
 
-def test_a_plan_is_one_line_of_numbers() -> None:
+def test_a_plan_is_summarized_as_counts_for_the_log() -> None:
     """The round's log line says how much was planned, beside what was carried out of it."""
     stop = StopTask(a_slot(), task_id(1), node_id(1), ActionReason.SCALED_DOWN)
     forget = ForgetTask(a_slot(2), task_id(2), node_id(1), ActionReason.ENDED)
@@ -39,7 +39,7 @@ def test_an_empty_plan_counts_nothing() -> None:
     assert set(Plan(StoreRevision(1)).log_fields().values()) == {0, 1}
 
 
-def test_reasons_are_phrases_for_people() -> None:
+def test_reasons_are_distinct_readable_phrases() -> None:
     """Every reason reads as words, and no two are alike."""
     phrases = [reason.value for reason in ActionReason]
     assert len(set(phrases)) == len(phrases)

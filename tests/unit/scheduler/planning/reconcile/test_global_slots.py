@@ -82,7 +82,7 @@ def test_a_node_that_returns_gets_no_revision_that_has_failed() -> None:
     assert revisions(world) == {1: [2], 2: [1], 3: [1]}
 
 
-def test_what_ran_before_an_update_is_only_where_it_may_be() -> None:
+def test_the_previous_revision_runs_only_on_its_eligible_nodes() -> None:
     """The revision that has failed was for more nodes; these are left without a task."""
     world = an_update(old=but("n3"))
     go_on(world, is_broken=True)
@@ -139,7 +139,7 @@ def test_an_update_is_not_over_because_its_only_node_is_away() -> None:
 
 
 @pytest.mark.parametrize("action", [FailureAction.PAUSE, FailureAction.ROLLBACK])
-def test_what_ran_before_an_update_is_its_newest_form(action: FailureAction) -> None:
+def test_the_previous_revision_includes_its_in_place_changes(action: FailureAction) -> None:
     """Tasks of before still name revision 1, but revision 2 has excluded a node since."""
     world = an_update(new=but("n3"))
     spec = replace(a_service(mode=GLOBAL), placement=but("n3"))
@@ -155,7 +155,7 @@ def test_what_ran_before_an_update_is_its_newest_form(action: FailureAction) -> 
         assert revisions(world)[3] == []
 
 
-def test_an_update_that_stopped_at_its_end_goes_on_with_new_nodes() -> None:
+def test_new_nodes_get_the_new_revision_if_all_others_have_it() -> None:
     """All have the new revision, which runs well by now: nobody gets the one of before."""
     world = an_update()
     go_on(world, is_broken=False)
@@ -170,7 +170,7 @@ def test_an_update_that_stopped_at_its_end_goes_on_with_new_nodes() -> None:
     assert not world.stored
 
 
-def test_one_moment_of_a_new_revision_elsewhere_proves_nothing() -> None:
+def test_a_briefly_running_revision_on_other_nodes_is_not_proven() -> None:
     """It goes to other nodes only, and fails there after it has run."""
     world = an_update(but("n1"), but("n2", "n3"))
     for _ in range(3):
@@ -192,7 +192,7 @@ def test_a_rollback_ends_what_only_the_failed_revision_had() -> None:
     assert revisions(world) == {1: [1], 2: [1], 3: []}
 
 
-def test_a_task_that_fails_again_and_again_proves_nothing_in_between() -> None:
+def test_a_crash_looping_task_does_not_prove_its_revision() -> None:
     """A node that returns while it runs for a moment has what ran before all the same."""
     world = an_update()
     go_on(world, is_broken=True)

@@ -67,7 +67,7 @@ def plan_of(snapshot: Snapshot, now_s: float) -> Plan:
     ],
     ids=["ready", "unknown", "just down", "long down"],
 )
-def test_it_waits_until_nothing_can_run_there(
+def test_a_singleton_waits_until_it_cannot_run_on_the_removed_node(
     condition: NodeCondition, down_since_s: float, due_s: float
 ) -> None:
     """As long as after the loss of a node, counted from the removal or from that loss."""
@@ -107,13 +107,13 @@ def test_a_node_without_a_guard_must_be_down(
     assert any(isinstance(each, MoveTask) for each in plan.actions) is moves
 
 
-def test_others_begin_elsewhere_at_once() -> None:
+def test_non_singletons_move_at_once() -> None:
     """Availability comes first for what may run twice."""
     (move,) = plan_of(removed(NodeCondition.READY, is_one=False), NOW_S).actions
     assert isinstance(move, MoveTask)
 
 
-def test_when_a_node_was_removed_is_forgotten_with_its_tasks() -> None:
+def test_a_nodes_removal_time_is_deleted_with_its_tasks() -> None:
     """Nothing is left of it in the store."""
     snapshot = replace(removed(NodeCondition.READY), assignments={})
     assert node_id(1) in snapshot.node_verdicts

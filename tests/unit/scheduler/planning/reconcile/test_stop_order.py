@@ -46,7 +46,7 @@ def test_a_dependency_stops_last(write):
     assert list_stopped(write(), DB) == ["db"]
 
 
-def test_a_stop_never_waits_in_vain():
+def test_a_stop_waits_only_for_stopping_dependents_and_has_a_timeout():
     """It waits for no service that stays, no node that is not ready, and not for ever."""
     assert list_stopped(scale(names=["db"]), DB, WEB) == ["db"]
     assert list_stopped(remove(), DB, WEB, condition=NodeCondition.AGENT_DOWN) == ["db", "web"]

@@ -48,7 +48,7 @@ def test_an_index_that_was_updated_is_like_a_new_one(
             assert held is None or held.node_id in holders
 
 
-def test_only_what_changed_is_looked_at() -> None:
+def test_only_changed_assignments_are_reindexed() -> None:
     """An assignment that is the same object was indexed already."""
     index = TaskIndex()
     first = a_snapshot(tasks={1: tasks([1, 2]), 2: tasks([3])})

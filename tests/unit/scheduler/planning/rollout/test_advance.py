@@ -68,7 +68,9 @@ def test_without_old_tasks_there_is_no_rollout() -> None:
     ("parallelism", "first", "waiting"),
     [(1, (1,), {2, 3}), (2, (1, 2), {3}), (0, (1, 2, 3), set())],
 )
-def test_the_first_batch(parallelism: int, first: tuple[int, ...], waiting: set[int]) -> None:
+def test_the_first_batch_replaces_only_its_slots(
+    parallelism: int, first: tuple[int, ...], waiting: set[int]
+) -> None:
     """It has so many slots; all others keep their tasks."""
     found = step(a_change(UpdatePolicy(parallelism)), None, WAITS, WAITS, WAITS)
     assert found.verdict is not None
@@ -85,7 +87,7 @@ def test_nothing_happens_until_a_batch_is_settled() -> None:
         assert found.waiting_slots == {2}
 
 
-def test_a_slot_that_is_done_makes_way_at_once() -> None:
+def test_a_finished_slot_lets_the_next_start_at_once() -> None:
     """Nobody waits for the slowest of a batch, and never are more under way than allowed."""
     record = a_change(UpdatePolicy(parallelism=2, monitor_s=5.0))
     found = step(record, a_verdict(RolloutBatch((1, 2))), BOTH, WELL, WAITS, WAITS)
@@ -97,7 +99,7 @@ def test_a_slot_that_is_done_makes_way_at_once() -> None:
     assert batches(last) == [(1, 2), (3,), (4,)]
 
 
-def test_the_end_waits_for_whoever_came_up_last() -> None:
+def test_completion_waits_for_the_last_task_to_start() -> None:
     """Batches need not settle in the order in which they began."""
     record = a_change(UpdatePolicy(parallelism=2, monitor_s=5.0))
     going = a_verdict(RolloutBatch((1, 2)), RolloutBatch((3,), 98.0))
@@ -111,7 +113,7 @@ def test_the_end_waits_for_whoever_came_up_last() -> None:
     assert failed.state is RolloutState.PAUSED
 
 
-def test_however_many_batches_a_slot_that_never_serves_is_watched() -> None:
+def test_a_slot_that_never_serves_is_monitored_across_all_batches() -> None:
     """With more of them than a verdict holds, the oldest are one."""
     record = a_change(UpdatePolicy(parallelism=2, monitor_s=600.0))
     count = STORED_BATCHES_MAX + 20
@@ -146,7 +148,7 @@ def test_the_next_batch_begins_after_the_delay() -> None:
     assert (2,) in batches(step(record, found.verdict, WELL, WAITS, now_s=110.0))
 
 
-def test_it_ends_when_the_last_batch_was_watched() -> None:
+def test_a_rollout_completes_after_the_last_monitor_period() -> None:
     """Completed only after `monitor_s`."""
     record = a_change(UpdatePolicy(monitor_s=5.0))
     settled = a_verdict(RolloutBatch((2,), 100.0))
@@ -157,7 +159,7 @@ def test_it_ends_when_the_last_batch_was_watched() -> None:
     assert step(record, found.verdict, WELL, WELL, now_s=106.0).verdict == found.verdict
 
 
-def test_nothing_is_proven_without_a_slot() -> None:
+def test_a_rollout_without_slots_does_not_complete() -> None:
     """Scaled to none, or its only node away: it stands still, and watches all that comes later."""
     record = a_change(UpdatePolicy(monitor_s=5.0))
     found = step(record, a_verdict(RolloutBatch((1,), 90.0)))
@@ -186,14 +188,14 @@ def test_a_former_leaders_clock_that_was_ahead_holds_nothing_up() -> None:
     assert found.wake_at_unix_s == 105.0
 
 
-def test_what_comes_up_old_after_the_end_is_a_rollout_again() -> None:
+def test_an_old_task_found_after_completion_restarts_the_rollout() -> None:
     """A task of the old revision that is found later is replaced, too."""
     done = a_verdict(state=RolloutState.COMPLETED)
     assert batches(step(a_change(), done, WELL, WAITS)) == [(2,)]
 
 
 @pytest.mark.parametrize("is_settled", [True, False])
-def test_a_failure_pauses(is_settled: bool) -> None:
+def test_a_failure_pauses_the_rollout(is_settled: bool) -> None:
     """While the batch comes up, and as long as it is watched after that."""
     batch = RolloutBatch((1,), 98.0 if is_settled else 0.0)
     found = step(a_change(), a_verdict(batch), FAILED, WAITS, WAITS)
@@ -204,7 +206,7 @@ def test_a_failure_pauses(is_settled: bool) -> None:
     assert (again.verdict, again.waiting_slots) == (found.verdict, frozenset({2, 3}))
 
 
-def test_why_a_task_failed_is_in_the_message() -> None:
+def test_the_rollout_message_has_the_task_failure_reason() -> None:
     """Whoever deployed reads it when the tasks that failed are gone."""
     failed = SlotRolloutStatus(
         has_new_task=True, has_failed=True, failure_reason="it ended with exit code 3"
@@ -214,7 +216,7 @@ def test_why_a_task_failed_is_in_the_message() -> None:
     assert found.verdict.message.endswith("failed at web.1: it ended with exit code 3")
 
 
-def test_a_failure_after_the_watch_does_not_count() -> None:
+def test_a_failure_after_the_monitor_period_does_not_count() -> None:
     """A slot whose batch is past its monitoring fails on its own account."""
     record = a_change(UpdatePolicy(monitor_s=5.0))
     verdict = a_verdict(RolloutBatch((1,), 90.0), RolloutBatch((2,), 100.0))
@@ -225,7 +227,7 @@ def test_a_failure_after_the_watch_does_not_count() -> None:
 
 
 @pytest.mark.parametrize(("ratio", "is_borne"), [(0.0, False), (0.3, False), (0.5, True)])
-def test_a_share_of_failures_is_borne(ratio: float, is_borne: bool) -> None:
+def test_failures_up_to_the_max_ratio_are_tolerated(ratio: float, is_borne: bool) -> None:
     """More than the share of all slots stops it; a failed slot is not waited for."""
     record = a_change(UpdatePolicy(failure_ratio_max=ratio))
     found = step(record, a_verdict(RolloutBatch((1,))), FAILED, WAITS)
@@ -265,7 +267,9 @@ def test_without_the_old_revision_a_rollback_is_a_pause() -> None:
 
 
 @pytest.mark.parametrize("state", [RolloutState.RUNNING, RolloutState.PAUSED])
-def test_a_newer_revision_begins_anew_and_remembers_what_was_whole(state: RolloutState) -> None:
+def test_a_newer_revision_restarts_the_rollout_and_keeps_its_rollback_target(
+    state: RolloutState,
+) -> None:
     """What is gone back to is the revision before the one that never came up whole."""
     newer = replace(a_change(), revision=ServiceRevision(3))
     views = (SlotRolloutStatus(old_revision=NEW), WAITS)
@@ -284,7 +288,7 @@ def test_new_tasks_without_a_batch_count_against_the_next_one() -> None:
 
 
 @pytest.mark.parametrize("action", list(FailureAction))
-def test_what_an_engine_refuses_is_undone_whatever_the_policy_says(action: FailureAction) -> None:
+def test_an_engine_refusal_rolls_back_under_any_policy(action: FailureAction) -> None:
     """It has never run and never will; without a way back the policy decides as always."""
     refused = replace(FAILED, was_rejected_by_engine=True, failure_reason="no such runtime")
     record = a_change(UpdatePolicy(failure_action=action, failure_ratio_max=1.0))

@@ -37,7 +37,9 @@ WELL = {
         ((1_000, 1_000), (1_000, 1_000), False),
     ],
 )
-def test_what_is_worse(old: tuple[int, int], new: tuple[int, int], *, expected: bool) -> None:
+def test_only_a_significantly_higher_error_rate_is_worse(
+    old: tuple[int, int], new: tuple[int, int], *, expected: bool
+) -> None:
     """Few requests say little; what fails with both revisions is not the new one's fault."""
     assert is_error_rate_worse(RequestCounts(*old), RequestCounts(*new), 1.0) is expected
 
@@ -47,7 +49,7 @@ def at(verdict: CanaryVerdict, traffic: CanaryInputs, now_s: float = 1_000.0) ->
     return advance_canary(STEPS, verdict, WELL, traffic, now_s)
 
 
-def test_errors_after_a_long_time_without_any_count() -> None:
+def test_errors_after_a_long_healthy_period_are_detected() -> None:
     """Each look at the requests begins anew after a minute."""
     verdict = CanaryVerdict(1, 5, 990.0, 900.0)
     good = CanaryInputs(RequestCounts(190_000), RequestCounts(10_000), has_ingress_routes=True)
@@ -59,7 +61,7 @@ def test_errors_after_a_long_time_without_any_count() -> None:
     )
 
 
-def test_counts_that_fall_are_no_errors() -> None:
+def test_a_counter_reset_is_not_counted_as_errors() -> None:
     """A proxy has started anew, or a new leader has not heard of all: that is a new beginning."""
     verdict = CanaryVerdict(1, 5, 990.0, 990.0).with_new_baseline(
         RequestCounts(5_000, 5), RequestCounts(500, 5), 990.0
@@ -70,18 +72,18 @@ def test_counts_that_fall_are_no_errors() -> None:
     assert later.new_baseline_counts == fewer.new_requests
 
 
-def test_when_to_look_again() -> None:
+def test_the_next_check_is_in_a_second_or_after_the_pause() -> None:
     """Each second while requests are counted; else when the pause is over."""
     verdict = CanaryVerdict(1, 5, 990.0, 990.0)
     assert at(verdict, CanaryInputs(has_ingress_routes=True)).wake_at_unix_s == 1_001.0
     assert at(verdict, CanaryInputs()).wake_at_unix_s == 1_290.0
 
 
-def test_a_clock_that_was_ahead_does_not_hold_it_up() -> None:
+def test_a_future_timestamp_does_not_delay_the_canary() -> None:
     """An earlier leader's times are clipped."""
     assert at(CanaryVerdict(1, 5, 9_000.0, 9_000.0), CanaryInputs()).wake_at_unix_s == 1_300.0
 
 
-def test_a_file_with_fewer_steps_ends_them() -> None:
+def test_removing_steps_from_the_file_ends_the_canary_steps() -> None:
     """The file counts as it is now."""
     assert at(CanaryVerdict(7, 50, 990.0), CanaryInputs()).verdict.step == 0

@@ -69,7 +69,7 @@ def told(
         ),
     ],
 )
-def test_what_befalls_a_task_is_told_once(report: AttemptReport, message: str) -> None:
+def test_a_task_failure_gives_one_event(report: AttemptReport, message: str) -> None:
     """With the node's words; the same report in the next round is no news."""
     troubles = TaskFailureEvents()
     [event] = told(troubles, report)
@@ -81,7 +81,7 @@ def test_what_befalls_a_task_is_told_once(report: AttemptReport, message: str) -
     assert told(troubles, replace(report), now_s=1e6) == []
 
 
-def test_what_is_well_is_no_event() -> None:
+def test_healthy_pulling_and_stopping_tasks_give_no_event() -> None:
     """Neither is a pull that goes on, nor a task that was told to stop."""
     states = (AttemptState.RUNNING, AttemptState.PULLING, AttemptState.STOPPED)
     assert (
@@ -89,7 +89,7 @@ def test_what_is_well_is_no_event() -> None:
     )
 
 
-def test_a_crash_loop_is_told_less_and_less() -> None:
+def test_crash_loop_events_back_off() -> None:
     """A day of restarts every minute is a few dozen events, whatever the replicas."""
     troubles, events = TaskFailureEvents(), []
     for attempt in range(1, 1_441):
@@ -109,7 +109,7 @@ def test_a_crash_loop_is_told_less_and_less() -> None:
         (RolloutState.COMPLETED, EventLevel.INFO),
     ],
 )
-def test_how_an_update_ended_is_told(state: RolloutState, level: EventLevel) -> None:
+def test_an_update_outcome_gives_one_event(state: RolloutState, level: EventLevel) -> None:
     """With what failed; not again while it stays so."""
     before = a_snapshot()
     rollout = RolloutVerdict(
@@ -124,7 +124,7 @@ def test_how_an_update_ended_is_told(state: RolloutState, level: EventLevel) -> 
     assert not list(verdict_events(after, same))
 
 
-def test_a_job_that_failed_is_told() -> None:
+def test_a_failed_job_gives_an_event() -> None:
     """One that was done is not."""
     before = a_snapshot()
     verdicts = {

@@ -100,7 +100,7 @@ def started(batches: list[WriteBatch]) -> dict[str, int]:
 
 
 @pytest.mark.parametrize("odd", [failing_to_reconcile, failing_to_place])
-def test_the_others_are_planned_in_the_same_round(odd: Any) -> None:
+def test_a_failing_project_does_not_block_planning_of_others(odd: Any) -> None:
     """One of 21 projects makes planning fail: it is named, and twenty have all their tasks."""
     planner = Planner(odd())
     planned, batches = plan_with_fault_isolation(planner.part, planner.snapshot, planner.scope())
@@ -110,7 +110,7 @@ def test_the_others_are_planned_in_the_same_round(odd: Any) -> None:
     assert planned.snapshot is planner.snapshot
 
 
-def test_nothing_is_given_more_than_it_has() -> None:
+def test_planning_in_parts_overcommits_no_node() -> None:
     """Parts are placed one after the other: each sees what those before it have taken."""
     planner = Planner(failing_to_place(), others=0)
     large = a_service(replicas=NODES, reservations=reserving(cpus=3))
@@ -129,7 +129,7 @@ def test_a_round_in_which_nothing_fails_is_planned_once() -> None:
     assert planner.calls == 1
 
 
-def test_a_failure_that_is_no_projects_is_raised() -> None:
+def test_a_failure_unrelated_to_any_project_is_raised() -> None:
     """Planning nothing fails as well: nobody is blamed for it."""
     planner = Planner(None)
 
@@ -140,7 +140,7 @@ def test_a_failure_that_is_no_projects_is_raised() -> None:
         plan_with_fault_isolation(broken, planner.snapshot, planner.scope())
 
 
-def test_what_failed_is_told_once_and_tried_again_when_it_changes() -> None:
+def test_a_failed_project_is_reported_once_and_retried_on_change() -> None:
     """Set aside until it changes, or a minute has passed; then it has its turn by itself."""
     planner, aside = Planner(failing_to_place(), others=3), FailingProjects()
 
@@ -167,7 +167,7 @@ def test_what_failed_is_told_once_and_tried_again_when_it_changes() -> None:
     assert aside.problem_messages == ()
 
 
-def test_a_node_that_makes_no_sense_gets_nothing() -> None:
+def test_a_node_with_invalid_state_gets_no_tasks() -> None:
     """The others are used, and the problem names the node."""
     planner = Planner(None, others=3)
     odd = replace(an_info(2), capacity=NodeCapacity(4_000, 8, tasks_max=2**70))

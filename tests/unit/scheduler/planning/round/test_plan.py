@@ -80,7 +80,7 @@ def test_a_mistyped_number_of_replicas_is_not_planned_in_full() -> None:
 
 
 @pytest.mark.parametrize("is_gang", [False, True])
-def test_as_many_replicas_as_there_are_addresses_all_run(is_gang: bool) -> None:
+def test_replicas_up_to_the_address_count_all_run(is_gang: bool) -> None:
     """They are more than are tried without a look at the nodes."""
     leader = Leader(3, ROOM, ProjectSpec("shop", gang=is_gang))
     leader.ask(asking("web", 3 * ROOM.tasks_max, 0.0))
@@ -109,7 +109,7 @@ def test_an_update_keeps_replicas_apart(order: UpdateOrder, zones: str) -> None:
         assert {zone_of[home] for home in homes} == set(zones)
 
 
-def test_what_is_ending_takes_no_place_away_from_what_starts() -> None:
+def test_stopping_tasks_do_not_skew_the_spread_of_new_ones() -> None:
     """A service that is shrunk and grown at once ends with one replica on each node again."""
     leader = Leader(6, ROOM)
     update = UpdatePolicy(order=UpdateOrder.START_FIRST)
@@ -124,7 +124,7 @@ def test_what_is_ending_takes_no_place_away_from_what_starts() -> None:
     assert [len(each.tasks) for each in leader.snapshot.assignments.values()] == [1] * 6
 
 
-def test_nobody_is_displaced_for_who_does_not_say_so() -> None:
+def test_nothing_is_preempted_without_the_preempt_key() -> None:
     """Without `preempt` a higher priority only has the first turn."""
     leader = Leader(1, ROOM)
     leader.ask(asking("batch", 4, 1.0, priority=-5))
@@ -151,7 +151,7 @@ def test_a_gang_begins_whole_or_not_at_all() -> None:
     assert (alone.running("web"), alone.running("db")) == ([1], [1, 2, 3])
 
 
-def test_services_that_hang_together_by_volumes_begin_on_one_node() -> None:
+def test_services_linked_by_volumes_start_on_one_node() -> None:
     """Each volume is pinned once, to that node; who may end others makes room for what follows."""
     volumes = {"a": ["v1"], "b": ["v2"], "c": ["v1", "v2"]}
     leader = Leader(2, ROOM)
@@ -303,7 +303,7 @@ def test_an_update_with_room_starts_the_new_task_first() -> None:
     assert {task.service_revision for task in leader.tasks()} == {2}
 
 
-def test_an_update_of_what_cannot_be_there_twice_stops_the_old_task_first() -> None:
+def test_a_host_network_update_stops_the_old_task_first() -> None:
     """Both would listen on the node's own network: no placement can see that."""
     leader = Leader(2, ROOM)
     policy = UpdatePolicy(order=UpdateOrder.START_FIRST, monitor_s=0.0)
@@ -319,7 +319,7 @@ def test_an_update_of_what_cannot_be_there_twice_stops_the_old_task_first() -> N
     assert leader.running("web") == [1]
 
 
-def test_an_update_of_a_port_of_the_node_stops_the_old_task_first() -> None:
+def test_a_host_port_update_stops_the_old_task_first() -> None:
     """Even with another node whose port is free: the file decides, not today's room."""
     leader = Leader(2, ROOM)
     policy = UpdatePolicy(order=UpdateOrder.START_FIRST, monitor_s=0.0)

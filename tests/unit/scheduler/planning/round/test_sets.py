@@ -83,7 +83,7 @@ def test_members_are_spread_over_nodes_and_zones(form):
     assert not cluster.describe_sharing()
 
 
-def test_other_services_stay_packed():
+def test_independent_services_stay_packed():
     """The same services, declared independent."""
     assert len(set(Cluster(as_services(**{"x-dray": {"set": False}})).locate().values())) == 1
 
@@ -264,7 +264,7 @@ def test_an_apply_names_a_set_once():
         {"x-dray": {"set": True}, "deploy": {"mode": "global"}},
     ],
 )
-def test_a_declaration_that_cannot_hold_is_refused(service):
+def test_an_invalid_set_declaration_is_refused(service):
     """At its key."""
     result = load_service(**service)
     assert isinstance(result, Rejected)

@@ -124,7 +124,7 @@ def test_a_move_off_a_node_that_is_gone_is_one_step() -> None:
     assert edits_of(singleton, UP, placed(2)) == expected
 
 
-def test_ends_need_no_node() -> None:
+def test_stops_and_removals_need_no_placement() -> None:
     """A stop marks, a removal removes."""
     stop = StopTask(a_slot(), task_id(1), node_id(1), ActionReason.SCALED_DOWN)
     forget = ForgetTask(a_slot(), task_id(1), node_id(1), ActionReason.ENDED)
@@ -152,7 +152,7 @@ def test_a_task_that_went_elsewhere_than_its_volume_waits() -> None:
     assert only.action == actions[0]
 
 
-def test_alike_tasks_are_one_group() -> None:
+def test_tasks_of_one_revision_are_placed_as_a_group() -> None:
     """Slots of one revision are placed together, those with a node of their own apart."""
     pinned = CreateTask(
         a_slot(3), task_id(103), REVISION, ActionReason.NEW_SLOT, pinned_to=node_id(2)
@@ -176,7 +176,7 @@ def free_tasks(
     }
 
 
-def test_the_fleet_follows_the_cluster() -> None:
+def test_the_placement_view_follows_cluster_changes() -> None:
     """Conditions, assignments, new and removed nodes show in the next view."""
     fleet = ClusterViewBuilder()
     snapshot = a_world()

@@ -14,14 +14,14 @@ def test_a_few_verdicts_are_stored_with_the_first_steps() -> None:
     assert merge_batches([verdicts], [first, second]) == [both, second]
 
 
-def test_verdicts_alone_and_steps_alone_stay() -> None:
+def test_a_batch_with_nothing_to_merge_is_unchanged() -> None:
     """There is nothing to join."""
     one = WriteBatch((Put("a", b""),))
     assert merge_batches([one], []) == [one]
     assert merge_batches([], [one]) == [one]
 
 
-def test_what_is_large_or_written_twice_is_not_joined() -> None:
+def test_large_or_overlapping_batches_are_not_merged() -> None:
     """A transaction names each key once, and has a limit."""
     verdict, same = WriteBatch((Put("a", b"1"),)), WriteBatch((Put("a", b"2"),))
     large = WriteBatch((Put("b", bytes(100_000)),))

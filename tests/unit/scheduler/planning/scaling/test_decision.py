@@ -29,7 +29,7 @@ def followed(*looks: tuple[float, int | None], start: int = 3) -> list[int]:
     return found
 
 
-def test_it_grows_at_once_and_shrinks_by_the_highest_wish() -> None:
+def test_scale_up_is_immediate_and_scale_down_follows_the_recent_maximum() -> None:
     """A wish holds for five minutes, unless a higher one follows."""
     late_s = SCALE_DOWN_WINDOW_S
     assert followed((0, 9), (5, 6), (10, 3), (15, 9), (20, 3)) == [3, 6, 6, 6, 6]
@@ -37,14 +37,14 @@ def test_it_grows_at_once_and_shrinks_by_the_highest_wish() -> None:
     assert followed(*looks) == [3, 6, 6, 4, 4, 2]
 
 
-def test_bounds_hold_whatever_is_asked_for() -> None:
+def test_replicas_stay_within_their_bounds() -> None:
     """Also for a service that is outside of them, as after a change of its file."""
     assert followed((0, 99), (5, 99), (5 + SCALE_DOWN_WINDOW_S, 0)) == [3, 10, 2]
     assert followed((0, 1), start=1) == [2]
     assert followed((0, 99), start=50) == [10]
 
 
-def test_what_is_unknown_never_shrinks() -> None:
+def test_an_unknown_metric_never_scales_down() -> None:
     """One target is silent: the other one may only ask for more."""
     late_s = 2 * SCALE_DOWN_WINDOW_S
     assert followed((0, 5), (late_s, None), (2 * late_s, None), start=5) == [5, 5, 5]
@@ -55,7 +55,7 @@ def test_what_is_unknown_never_shrinks() -> None:
     assert decide_replicas(BOUNDS, 5, [wish(None), wish(7)], course, late_s).replicas == 7
 
 
-def test_a_number_that_somebody_has_set_is_a_wish() -> None:
+def test_a_manually_set_count_holds_for_the_stabilization_window() -> None:
     """A new leader, or one that finds another number than its own, lets it be for five minutes."""
     course = decide_replicas(BOUNDS, 3, [wish(3)], None, 0.0)
     course = decide_replicas(BOUNDS, 7, [wish(3)], course, 5.0)

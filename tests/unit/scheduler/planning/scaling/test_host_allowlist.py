@@ -1,4 +1,4 @@
-"""Which hosts the leader may ask for a measure."""
+"""Which hosts the leader may query for a metric."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ ALLOWED = ("10.0.0.5", "192.0.2.0/24", "*.example.com", "Metrics.test")
         ("", False),
     ],
 )
-def test_only_hosts_that_were_named(host: str, expected: bool) -> None:
+def test_only_allowlisted_hosts_are_queried(host: str, expected: bool) -> None:
     """By name, address, range or domain."""
     assert is_host_allowed(host, ALLOWED) is expected
     assert is_host_allowed(host, ("*",)) is bool(host)

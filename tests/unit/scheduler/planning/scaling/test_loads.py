@@ -1,4 +1,4 @@
-"""Whose use counts."""
+"""Which tasks count towards a service's load."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What counts as a number among the answers to the leader's questions."""
+"""Metric values are parsed from Prometheus responses and command output."""
 
 from __future__ import annotations
 
@@ -36,7 +36,9 @@ def _reply(kind: str, result: object) -> bytes:
         (b"[" * 60_000, None, "not a number from Prometheus"),
     ],
 )
-def test_answers_of_prometheus(body: bytes, value: float | None, problem: str) -> None:
+def test_a_prometheus_response_parses_to_a_number_or_a_problem(
+    body: bytes, value: float | None, problem: str
+) -> None:
     """One number, of any kind of result that has one."""
     answer = parse_prometheus_response(body)
     assert answer.value == value
@@ -52,7 +54,7 @@ def test_answers_of_prometheus(body: bytes, value: float | None, problem: str) -
         (b"no route", 1, None, "exit code 1: no route"),
     ],
 )
-def test_what_a_command_prints(
+def test_command_output_parses_to_a_number_or_a_problem(
     output: bytes, exit_code: int, value: float | None, problem: str
 ) -> None:
     """The number, if the command succeeded."""

@@ -27,12 +27,14 @@ from dray.scheduler.planning.scaling.replicas import recommend_by_average, recom
         *("what the others use is unknown", "nearly nothing is known", "idle"),
     ],
 )
-def test_the_average_is_brought_to_the_goal(used: list[float], now: int, replicas: int) -> None:
+def test_recommended_replicas_bring_the_average_to_the_target(
+    used: list[float], now: int, replicas: int
+) -> None:
     """At a goal of 70; replicas whose use is unknown make a step smaller, never larger."""
     assert recommend_by_average("cpu_percent", 70, used, now).replicas == replicas
 
 
-def test_without_a_measure_nothing_is_asked_for() -> None:
+def test_no_measurement_gives_no_recommendation() -> None:
     """Unknown use is no zero."""
     wish = recommend_by_average("cpu_percent", 70, [], 3)
     assert (wish.replicas, wish.measured) == (None, None)
@@ -42,6 +44,8 @@ def test_without_a_measure_nothing_is_asked_for() -> None:
     ("total", "now", "replicas"),
     [(400, 1, 8), (400, 8, 8), (430, 8, 8), (450, 8, 9), (0, 3, 0), (1, 0, 1), (1e300, 1, 10**6)],
 )
-def test_a_total_is_shared(total: float, now: int, replicas: int) -> None:
+def test_a_total_is_divided_by_the_per_replica_target(
+    total: float, now: int, replicas: int
+) -> None:
     """Each replica gets 50 at the most, within the tolerance."""
     assert recommend_by_total("queue", 50, total, now).replicas == replicas

@@ -119,7 +119,7 @@ def test_a_new_cluster_uses_the_backups_of_one_other():
         select([backup(10), backup(20, cluster=OTHER)], cluster=new)
 
 
-def test_only_what_a_policy_of_this_cluster_covers_expires():
+def test_only_backups_under_this_clusters_policies_expire():
     """Removed projects, other clusters and the original of a rehearsal keep everything."""
     kept = [
         backup(1, "old"),
@@ -191,7 +191,7 @@ def test_a_snapshot_is_described_by_its_tags():
     assert described == [10**18 - 1, None, None]
 
 
-def test_a_group_member_has_the_same_moment():
+def test_backups_of_one_group_share_their_time():
     """Backups without a group have no members."""
     snapshots = [backup(1, "wal"), backup(2, "wal", group="a:2"), backup(3, group="b:2")]
     snapshots.append(backup(3, "wal", group="b:2"))

@@ -1,4 +1,4 @@
-"""systemd is told to start, end and remove the units of this machine."""
+"""dray installs, starts, stops and removes its systemd units."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_systemd_is_used_where_it_is_the_init_system(tmp_path: Path) -> None:
     assert isinstance(detect_service_manager(HostLayout(tmp_path)), SystemdServiceManager)
 
 
-async def test_a_unit_comes_and_goes(tmp_path: Path) -> None:
+async def test_a_unit_is_installed_and_removed_completely(tmp_path: Path) -> None:
     """It is written before systemd hears of it, and nothing stays of it."""
     calls = Calls()
     services = SystemdServiceManager(HostLayout(tmp_path), calls.call)
@@ -64,7 +64,7 @@ async def test_a_unit_comes_and_goes(tmp_path: Path) -> None:
     assert not await asyncio.to_thread(file.exists)
 
 
-async def test_a_daemon_that_starts_when_asked_has_a_socket(tmp_path: Path) -> None:
+async def test_an_on_demand_daemon_gets_a_socket_unit(tmp_path: Path) -> None:
     """Systemd opens it with the machine, and keeps it while the daemon ends and starts."""
     calls = Calls()
     services = SystemdServiceManager(HostLayout(tmp_path), calls.call)
@@ -88,7 +88,7 @@ async def test_a_daemon_that_starts_when_asked_has_a_socket(tmp_path: Path) -> N
     assert not await asyncio.to_thread(lambda: any(file.exists() for file in files))
 
 
-async def test_a_unit_that_somebody_has_written_stays(
+async def test_a_user_written_unit_is_kept(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The manual once had people write one of that name, for a socket that Traefik has mounted."""
@@ -115,7 +115,7 @@ async def test_a_unit_that_somebody_has_written_stays(
     assert await asyncio.to_thread(file.read_text) == text
 
 
-async def test_what_never_was_can_be_stopped(tmp_path: Path) -> None:
+async def test_stopping_a_missing_unit_succeeds(tmp_path: Path) -> None:
     """A machine that is taken out of a cluster may lack any daemon."""
     calls = Calls()
     calls.answers["stop"] = (5, "Unit dray-etcd.service not loaded.")
@@ -123,7 +123,7 @@ async def test_what_never_was_can_be_stopped(tmp_path: Path) -> None:
     assert calls.made == ["stop dray-etcd.service"]
 
 
-async def test_what_systemd_refuses_is_said(tmp_path: Path) -> None:
+async def test_a_systemd_refusal_is_reported(tmp_path: Path) -> None:
     """With its own words."""
     calls = Calls()
     calls.answers["restart"] = (1, "Access denied")
@@ -131,7 +131,7 @@ async def test_what_systemd_refuses_is_said(tmp_path: Path) -> None:
         await SystemdServiceManager(HostLayout(tmp_path), calls.call).restart("node")
 
 
-async def test_why_a_unit_does_not_run(tmp_path: Path) -> None:
+async def test_a_failed_unit_is_explained_by_its_journal_tail(tmp_path: Path) -> None:
     """The end of its journal says it; of one that runs there is nothing to say."""
     calls = Calls()
     calls.answers["journalctl --quiet --no-pager --output=cat --lines=15 --unit"] = (0, "no python")

@@ -1,4 +1,4 @@
-"""When a certificate is renewed, by shares of its life."""
+"""Certificate renewal times are fractions of the validity period."""
 
 from dray.access.authority import Validity
 from dray.node.certificate.core.renewal_timing import (
@@ -15,28 +15,28 @@ QUARTER = Validity(-DAY_S, 0.0, 90 * DAY_S)
 MINUTE = Validity(-DAY_S, 0.0, 60.0)
 
 
-def test_a_third_before_the_end():
+def test_renewal_is_due_with_a_third_of_the_validity_left():
     """Nodes that joined together are spread over the next three days."""
     assert compute_renewal_unix_s(QUARTER, 0.0) == 60 * DAY_S
     assert compute_renewal_unix_s(QUARTER, 1.0) == 63 * DAY_S
     assert compute_renewal_unix_s(MINUTE, 0.0) == 40.0
 
 
-def test_another_authority_is_followed_within_minutes():
+def test_a_new_ca_triggers_renewal_within_minutes():
     """Many nodes are spread over 4 minutes, or over a sixtieth of a shorter life."""
     assert renew_after_rotation_unix_s(QUARTER, 100.0, 0.0) == 100.0
     assert renew_after_rotation_unix_s(QUARTER, 100.0, 1.0) == 340.0
     assert renew_after_rotation_unix_s(MINUTE, 100.0, 1.0) == 101.0
 
 
-def test_failures_are_repeated_often_enough():
+def test_the_retry_interval_scales_with_the_validity():
     """A short life has many tries left, a long one asks once an hour."""
     assert retry_bounds_s(QUARTER) == (10.0, 3600.0)
     assert retry_bounds_s(MINUTE)[1] == poll_interval_s(MINUTE) == 1.0
     assert poll_interval_s(QUARTER) == 10.0
 
 
-def test_the_end_is_near():
+def test_expiring_soon_means_a_week_or_a_twelfth_of_the_validity():
     """A week, or a twelfth of a life that is shorter than twelve weeks."""
     assert not is_expiring_soon(QUARTER, 82.9 * DAY_S)
     assert is_expiring_soon(QUARTER, 83.1 * DAY_S)
@@ -44,7 +44,7 @@ def test_the_end_is_near():
     assert is_expiring_soon(MINUTE, 56.0)
 
 
-def test_durations_for_people():
+def test_rough_durations_use_one_unit():
     """One unit, of which there are at least two."""
     assert [format_rough_duration(each) for each in (6.4 * DAY_S, 30 * 3600.0, 150.0, 5.0)] == [
         "6 days",

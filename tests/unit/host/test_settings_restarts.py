@@ -1,4 +1,4 @@
-"""A daemon starts again whenever it may run with older settings than those that are there."""
+"""A daemon restarts whenever it may be running with outdated settings."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.unit.host.fakes import Daemons
 
 @pytest.mark.parametrize("name", ["node", "etcd"])
 @pytest.mark.parametrize("broken_at", ["start", "restart"])
-async def test_a_command_that_was_broken_off_restarts_the_daemon(
+async def test_retrying_an_interrupted_command_restarts_the_daemon(
     tmp_path: Path, name: str, broken_at: str
 ) -> None:
     """The second try finds its settings written, and a daemon that has not read them."""

@@ -1,4 +1,4 @@
-"""Which nodes a new node pings, and what the user is told about its address and its link."""
+"""Which nodes a new node pings, and the messages about its address and connectivity."""
 
 from __future__ import annotations
 

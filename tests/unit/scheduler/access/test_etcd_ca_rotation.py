@@ -58,7 +58,7 @@ def saying(snapshot: Snapshot, *held: EtcdTlsState) -> Snapshot:
     return replace(snapshot, schedulers=stored(*held).schedulers)
 
 
-def test_the_old_one_goes_when_every_manager_shows_the_new_one() -> None:
+def test_the_old_ca_retires_when_every_manager_uses_the_new_one() -> None:
     """A server that is away would not be let in again; people may want that all the same."""
     old, new = EtcdTlsState(OLD_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (OLD_ID,))
     made = replaced(stored(old, old, old))
@@ -77,7 +77,7 @@ def test_the_old_one_goes_when_every_manager_shows_the_new_one() -> None:
         assert last.authority == AuthorityRecord((OF_CLUSTER,), (NEW,))
 
 
-def test_servers_start_again_one_after_the_other() -> None:
+def test_etcd_servers_restart_one_at_a_time() -> None:
     """None does before the old authority ends, nor while one before it has not come back."""
     old, new = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(old, old, old))
@@ -103,7 +103,7 @@ def test_older_releases_keep_the_authority_of_etcd() -> None:
     assert draft.reply.managers == (ADDRESSES[1],)
 
 
-def test_the_next_one_waits_for_servers_that_still_forget_the_last() -> None:
+def test_a_rotation_waits_for_servers_still_retiring_the_last_ca() -> None:
     """What it signs is endorsed by stored ones alone, and such a server trusts none of them."""
     waiting, done = EtcdTlsState(NEW_ID, (OLD_ID,)), EtcdTlsState(NEW_ID, (NEW_ID,))
     made = replaced(stored(waiting, waiting, waiting))

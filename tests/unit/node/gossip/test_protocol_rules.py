@@ -47,7 +47,7 @@ from tests.unit.node.gossip.driven_core import (
 )
 
 
-def test_a_ping_is_answered_where_it_came_from() -> None:
+def test_a_ping_is_acked_to_its_source() -> None:
     """A ping for us, or for whoever is here, is answered; one for another node is not."""
     bench = Bench()
     for target in (None, ME.node_id):
@@ -68,7 +68,7 @@ def test_every_datagram_introduces_its_sender() -> None:
     assert member.seen is None, "what it says of itself is no probe of ours"
 
 
-def test_another_cluster_is_dropped() -> None:
+def test_datagrams_of_another_cluster_are_dropped() -> None:
     """A datagram of another cluster, or one that bears our own id, is counted and dropped."""
     bench = Bench()
     data = encode_datagram(cluster_tag(ClusterId("other")), A, 0, Ping(1, None))
@@ -77,7 +77,7 @@ def test_another_cluster_is_dropped() -> None:
     assert (bench.core.counters.foreign, bench.core.counters.own) == (1, 1)
 
 
-def test_an_older_life_is_dropped() -> None:
+def test_datagrams_of_an_earlier_boot_are_dropped() -> None:
     """Once a new life was heard of, a late datagram of the older one changes nothing."""
     bench = Bench()
     bench.hear(sender("a", 5, life=2), PiggybackOnly())
@@ -86,7 +86,7 @@ def test_an_older_life_is_dropped() -> None:
     assert bench.core.counters.stale == 1
 
 
-def test_a_probe_that_is_answered() -> None:
+def test_an_acked_probe_records_contact_and_round_trip_time() -> None:
     """An answer to our own probe is seen evidence, with its time, and measures the round trip."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -102,7 +102,7 @@ def test_a_probe_that_is_answered() -> None:
     assert TimerKey("verdict", A.node_id) not in bench.timers
 
 
-def test_an_answer_from_another_does_not_count() -> None:
+def test_an_ack_from_another_member_is_ignored() -> None:
     """Somebody else's answer with the right number does not answer for the target."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -113,7 +113,7 @@ def test_an_answer_from_another_does_not_count() -> None:
     assert bench.state("a") is MemberState.SUSPECT
 
 
-def test_helpers_are_asked_and_vouch() -> None:
+def test_a_successful_indirect_probe_prevents_suspicion() -> None:
     """Without an answer others are asked; who is reached by a helper is silent, not suspect."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -158,7 +158,7 @@ def test_a_node_doubts_itself_when_no_helper_answers(nacks: int, scale: float) -
     assert waits_s == [pytest.approx(scale * usual_s)] * 2, "one is suspect, so two are probed"
 
 
-def test_a_helper_says_when_it_was_not_answered() -> None:
+def test_a_helper_sends_a_nack_when_the_target_is_silent() -> None:
     """A helper whom the target does not answer says that it lives itself."""
     bench = Bench()
     bench.hear(A, PingRequest(99, B.node_id, B.address))
@@ -166,7 +166,7 @@ def test_a_helper_says_when_it_was_not_answered() -> None:
     assert (to, sent.message) == (A.address, Nack(99))
 
 
-def test_a_helper_passes_the_answer_on() -> None:
+def test_a_helper_relays_the_ack() -> None:
     """Asked to probe, it pings the target, and its answer goes to who asked, once."""
     bench = Bench()
     bench.hear(B, PiggybackOnly())
@@ -180,7 +180,7 @@ def test_a_helper_passes_the_answer_on() -> None:
     assert bench.hear(B, Ack(pings[0][1].sequence)) == []
 
 
-def test_silence_is_suspicion_then_death() -> None:
+def test_a_silent_member_becomes_suspect_then_dead() -> None:
     """Who answers neither us nor helpers is suspect, and dead after the suspicion's time."""
     bench = Bench()
     suspected(bench)
@@ -221,7 +221,7 @@ def test_an_ended_suspicion_does_not_shorten_the_next() -> None:
     assert bench.state("a") is MemberState.SUSPECT
 
 
-def test_it_refutes_what_is_said_of_itself() -> None:
+def test_a_node_refutes_its_own_reported_death() -> None:
     """Held dead by others, it raises its incarnation above theirs, and spreads that."""
     bench = Bench()
     bench.hear(B, PiggybackOnly(), rumour(ME, MemberState.DEAD, incarnation=4))
@@ -234,7 +234,7 @@ def test_it_refutes_what_is_said_of_itself() -> None:
     assert bench.member("me").incarnation == 5, "an older word needs no answer"
 
 
-def test_a_rumour_of_a_later_life_of_ours_is_not_refuted() -> None:
+def test_a_rumour_of_a_later_boot_of_this_node_is_not_refuted() -> None:
     """Another daemon with our id and a later life cannot be outranked: counted, nothing more."""
     bench = Bench()
     clone = SenderHeader(ME.node_id, 11, 0, "me", ME.address)
@@ -244,7 +244,7 @@ def test_a_rumour_of_a_later_life_of_ours_is_not_refuted() -> None:
 
 
 @pytest.mark.parametrize("kind", ["ask", "suspicion"])
-def test_it_does_not_judge_by_time_it_missed(kind: str) -> None:
+def test_a_late_timer_causes_no_suspicion_or_death(kind: str) -> None:
     """A timer that fires late (this machine stood still) ends in no suspicion and no death."""
     bench = Bench()
     if kind == "suspicion":
@@ -262,7 +262,7 @@ def test_it_does_not_judge_by_time_it_missed(kind: str) -> None:
     assert bench.core.counter_values()["late"] == 1
 
 
-def test_its_own_lateness_suspends_verdicts() -> None:
+def test_event_loop_lag_postpones_verdicts() -> None:
     """While the driver says that the loop runs late, a verdict waits."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -275,7 +275,7 @@ def test_its_own_lateness_suspends_verdicts() -> None:
     assert bench.state("a") is MemberState.SUSPECT, "put off, not given up"
 
 
-def test_a_busy_machine_misses_nobody_for_longer() -> None:
+def test_a_busy_node_keeps_its_probe_rate_with_longer_timeouts() -> None:
     """However often the loop runs late, probes stay as frequent, and wait three times as long."""
     bench = Bench()
     bench.hear(A, PiggybackOnly())
@@ -292,7 +292,7 @@ def test_a_busy_machine_misses_nobody_for_longer() -> None:
     assert asked_s == pytest.approx(3 * usual_s)
 
 
-def test_the_dead_are_pinged_and_told() -> None:
+def test_dead_members_are_pinged_and_revived_by_an_ack() -> None:
     """Now and then a dead member is pinged with the word of its death; its answer revives it."""
     bench = Bench()
     suspected(bench)
@@ -309,7 +309,7 @@ def test_the_dead_are_pinged_and_told() -> None:
     assert bench.member("a").flaps == 1
 
 
-def test_the_gone_are_forgotten() -> None:
+def test_dead_members_and_their_facts_expire() -> None:
     """After its time a dead member and its facts are gone, and word of its death brings nothing."""
     bench = Bench()
     suspected(bench)
@@ -351,7 +351,7 @@ def test_an_older_value_of_its_own_fact_is_ignored() -> None:
 @pytest.mark.parametrize(
     ("name", "host", "life"), [("n" * 64, "127.0.0.1", 1), ("n", "here", 1), ("n", "::1", 0)]
 )
-def test_an_identity_that_cannot_be_told_is_refused(name: str, host: str, life: int) -> None:
+def test_an_unencodable_identity_is_refused(name: str, host: str, life: int) -> None:
     """A name, address or life that no datagram can carry is refused at once, not in mid-work."""
     with pytest.raises(InvalidRequest, match="cannot gossip"):
         NodeIdentity(CLUSTER, ME.node_id, name, GossipAddress(host, 1), life)

@@ -1,4 +1,4 @@
-"""etcd's settings and certificate, backups, and how they are sealed."""
+"""etcd's settings and certificate, and the encryption and retention of its backups."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ def names_of(layout: HostLayout) -> x509.SubjectAlternativeName:
     return found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
 
 
-def test_a_certificate_holds_for_every_address_of_its_machine(layout):
+def test_a_certificate_covers_every_address_of_its_host(layout):
     """The one that others use comes first; the name is that of all schedulers."""
     issue_etcd_certificate(layout, read_etcd_ca(layout), ADDRESS, NOW_S)
     names = names_of(layout)
@@ -135,7 +135,7 @@ def test_a_certificate_is_renewed_when_a_third_is_left(layout):
     renewed.verify_directly_issued_by(x509.load_pem_x509_certificate(ca))
 
 
-def test_a_certificate_keeps_what_forgotten_authorities_have_said(layout):
+def test_a_certificate_keeps_cross_signatures_of_retired_cas(layout):
     """Other servers may trust those alone until they start again; `dray readdress` comes then."""
     old, new = read_etcd_ca(layout).signing_ca, CertificateAuthority.new(NOW_S)
     issue_etcd_certificate(layout, CaBundle.from_authorities([new, old], NOW_S), ADDRESS, NOW_S)
@@ -150,7 +150,7 @@ def test_a_certificate_keeps_what_forgotten_authorities_have_said(layout):
     assert len(shown) == 1, "what leads to another authority is of no use"
 
 
-def test_an_authority_that_is_half_written_is_made_anew(tmp_path, monkeypatch):
+def test_a_half_written_ca_is_recreated(tmp_path, monkeypatch):
     """`dray init` may be repeated after a power cut between its two files."""
     monkeypatch.setattr(certificate, "_list_global_ip_addresses", list)
     steps, written = SetupSteps(HostLayout(tmp_path), Daemons(), pytest.fail), []
@@ -185,7 +185,7 @@ def test_data_that_was_set_aside_is_never_deleted(layout):
     assert [path.read_text() for path in (*logs, log)] == ["first", "second", "third"]
 
 
-def test_data_that_go_on_alone_stay_on_their_disk(layout, monkeypatch):
+def test_quorum_recovery_keeps_data_on_the_same_disk(layout, monkeypatch):
     """The manager's folder may be a disk of its own, and nothing is renamed to another one."""
     issue_etcd_certificate(layout, read_etcd_ca(layout), ADDRESS, NOW_S)
     log = layout.etcd_data_directory / "member/wal/0.wal"
@@ -212,7 +212,7 @@ def test_data_that_go_on_alone_stay_on_their_disk(layout, monkeypatch):
     assert not (layout.manager_directory / "alone").exists()
 
 
-def test_a_machine_without_the_authority_is_told_so(layout):
+def test_a_missing_ca_is_reported(layout):
     """Workers have none; a key of another authority is none, either."""
     layout.etcd_tls_files.ca.write_bytes(CertificateAuthority.new(NOW_S).pem)
     with pytest.raises(FailedPrecondition, match="do not belong together"):
@@ -265,7 +265,7 @@ def unseal(content: bytes, secret="secret") -> bytes:
 @pytest.mark.usefixtures("quick")
 @pytest.mark.parametrize("secret", ["secret", KEYS], ids=["passphrase", "key"])
 @pytest.mark.parametrize("size", [0, 1, CHUNK_BYTES, CHUNK_BYTES + 1, 2 * CHUNK_BYTES])
-def test_what_was_sealed_comes_back(size, secret):
+def test_encrypted_data_round_trips_across_chunk_boundaries(size, secret):
     """Also at the borders of chunks, whatever the parts were."""
     data = bytes(range(256)) * (size // 256 + 1)
     assert (
@@ -274,7 +274,7 @@ def test_what_was_sealed_comes_back(size, secret):
     )
 
 
-def test_files_of_earlier_releases_open():
+def test_backups_of_earlier_releases_are_decrypted():
     """The file says whether a passphrase or a key opens it."""
     for text, secret in ((WITH_PASSPHRASE, "secret"), (WITH_KEY, KEYS)):
         content = base64.b64decode(text)
@@ -282,7 +282,7 @@ def test_files_of_earlier_releases_open():
         assert is_encrypted_with_key(io.BytesIO(content), "f") is (secret is KEYS)
 
 
-def test_the_first_key_seals_and_the_number_of_another_one_is_told():
+def test_the_first_key_encrypts_and_a_missing_key_is_named():
     """After `dray secrets rotate` the file of keys has the older ones behind the new one."""
     whole = seal(b"data", secret=KEYS)
     assert unseal(whole, {9: b"n" * 32, 7: KEYS[7]}) == b"data"
@@ -348,7 +348,7 @@ def test_a_start_under_a_wrong_clock_leaves_valid_certificates(layout):
     assert not renew_etcd_certificate_if_due(layout, NOW_S + 20 * YEAR_S)
 
 
-def test_what_broke_off_is_removed_later(tmp_path):
+def test_incomplete_backups_are_removed_later(tmp_path):
     """A backup that is being made now stays, and so do other people's files."""
     name = backup_file_name(NOW_S)
     for path, age_s in (
@@ -376,7 +376,7 @@ def test_a_backup_leaves_room_for_etcd(layout, tmp_path):
     assert list(layout.backup_directory.iterdir()) == []
 
 
-def test_a_machine_without_the_key_is_told_which_one_it_needs(tmp_path, monkeypatch, capsys):
+def test_a_host_without_the_backup_key_learns_which_one_it_needs(tmp_path, monkeypatch, capsys):
     """Nobody is asked for a passphrase, and the key can be brought from elsewhere."""
     monkeypatch.setattr(
         HostLayout.__init__, "__defaults__", (tmp_path,)

@@ -1,4 +1,4 @@
-"""Sealed messages keep out strangers, other clusters, old keys and replays."""
+"""Gossip encryption rejects outsiders, other clusters, old keys and replays."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def opened(sealer: GossipCipher, sealed: bytes) -> bytes | str:
     return found.reason if isinstance(found, MalformedData) else found.plaintext
 
 
-def test_what_is_sealed_opens() -> None:
+def test_an_encrypted_message_round_trips() -> None:
     """A message comes back whole, costs 30 bytes, and shows nothing but its header."""
     sealed = GossipCipher(CLUSTER, [OLD]).encrypt(plain(), SALT)
     assert opened(GossipCipher(CLUSTER, [OLD]), sealed) == plain()
@@ -54,7 +54,7 @@ def test_what_is_sealed_opens() -> None:
     assert DATAGRAM_BYTES_MAX + ENCRYPTION_OVERHEAD_BYTES + 48 <= 1_240, "with IPv6 and UDP headers"
 
 
-def test_every_bit_counts() -> None:
+def test_a_flipped_bit_or_truncation_fails_decryption() -> None:
     """One flipped bit anywhere, or a cut end, and nothing opens."""
     sealed = GossipCipher(CLUSTER, [OLD]).encrypt(plain(), SALT)
     receiver = GossipCipher(CLUSTER, [OLD])
@@ -67,7 +67,7 @@ def test_every_bit_counts() -> None:
     assert opened(receiver, sealed) == plain(), "nothing of that took its number"
 
 
-def test_strangers_are_kept_out() -> None:
+def test_messages_with_a_wrong_key_or_cluster_are_rejected() -> None:
     """Another key under the same id, an id that is not there, no seal, another cluster."""
     receiver = GossipCipher(CLUSTER, [OLD])
     wrong = GossipCipher(CLUSTER, [GossipKey(1, bytes(32), primary=True)])
@@ -81,14 +81,14 @@ def test_strangers_are_kept_out() -> None:
     assert opened(receiver, lying) == "authentication failed", "the cluster's id is authenticated"
 
 
-def test_another_sender_cannot_be_claimed() -> None:
+def test_the_sender_cannot_be_forged() -> None:
     """The header is authenticated: a message of one node does not pass for another's."""
     sealed = GossipCipher(CLUSTER, [OLD]).encrypt(plain(), SALT)
     claimed = sealed[:1] + plain(name="b")[1:HEADER_BYTES] + sealed[HEADER_BYTES:]
     assert opened(GossipCipher(CLUSTER, [OLD]), claimed) == "authentication failed"
 
 
-def test_repetitions_are_dropped() -> None:
+def test_replayed_messages_are_dropped() -> None:
     """Each message opens once, in any order within the window; one that is too old never."""
     sender, receiver = GossipCipher(CLUSTER, [OLD]), GossipCipher(CLUSTER, [OLD])
     sent = [sender.encrypt(plain(number), SALT) for number in range(REPLAY_WINDOW + 10)]
@@ -102,7 +102,7 @@ def test_repetitions_are_dropped() -> None:
     assert opened(receiver, sent[10]) == plain(10), "just within it"
 
 
-def test_an_older_life_is_a_repetition() -> None:
+def test_messages_of_an_earlier_boot_count_as_replays() -> None:
     """Once a new life of a sender was heard, nothing that was sealed in an older one opens."""
     receiver = GossipCipher(CLUSTER, [OLD])
     first, second = GossipCipher(CLUSTER, [OLD]), GossipCipher(CLUSTER, [OLD])
@@ -126,7 +126,7 @@ def test_keys_rotate_without_a_pause() -> None:
     )
 
 
-def test_who_was_away_is_answered_with_its_own_key() -> None:
+def test_a_node_without_the_new_key_is_answered_with_its_old_key() -> None:
     """A node that does not know the new key yet is understood, and understands the answers."""
     away, there = (
         GossipCipher(CLUSTER, [OLD]),

@@ -1,4 +1,4 @@
-"""A daemon outlives its bugs, ends when it must, and stops when it is told to."""
+"""A daemon restarts crashed loops, exits on fatal errors, and stops on a signal."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ async def _stop(task: asyncio.Task[None]) -> None:
 @pytest.mark.parametrize(
     "bug", [InternalError("broken"), AssertionError("broken"), KeyError("broken")], ids=repr
 )
-async def test_a_bug_costs_a_restart(
+async def test_a_crashed_loop_is_logged_and_restarted(
     supervisor: LoopSupervisor, clock: ManualClock, log: _Log, bug: Exception
 ) -> None:
     """A loop with a bug is logged with the traceback and started again; the others run on."""
@@ -151,7 +151,7 @@ async def test_restarts_back_off_and_recover(
     await _stop(task)
 
 
-async def test_a_passing_failure_is_a_warning(
+async def test_a_transient_failure_is_a_warning(
     supervisor: LoopSupervisor, clock: ManualClock, log: _Log
 ) -> None:
     """A retryable error that reached the end of a loop is logged without a traceback."""
@@ -166,7 +166,7 @@ async def test_a_passing_failure_is_a_warning(
     await _stop(task)
 
 
-async def test_a_final_error_ends_the_daemon(
+async def test_a_fatal_error_stops_the_daemon(
     supervisor: LoopSupervisor, clock: ManualClock, log: _Log
 ) -> None:
     """An error that needs somebody to act cancels the other loops and is raised as itself."""
@@ -182,7 +182,9 @@ async def test_a_final_error_ends_the_daemon(
     assert not any(status.is_running for status in supervisor.statuses())
 
 
-async def test_loops_that_are_done_end_the_daemon(supervisor: LoopSupervisor, log: _Log) -> None:
+async def test_the_daemon_exits_when_all_loops_return(
+    supervisor: LoopSupervisor, log: _Log
+) -> None:
     """A loop may return; when all have, so does the supervisor."""
 
     async def nothing() -> None: ...
@@ -193,7 +195,7 @@ async def test_loops_that_are_done_end_the_daemon(supervisor: LoopSupervisor, lo
     assert len(log.of("loop done")) == 2
 
 
-async def test_loops_are_named_once_and_in_time(supervisor: LoopSupervisor) -> None:
+async def test_duplicate_or_late_loops_are_rejected(supervisor: LoopSupervisor) -> None:
     """Two loops of one name, or one added too late, are bugs."""
     supervisor.add("a", _Loop().run)
     with pytest.raises(AssertionError, match="two loops"):
@@ -224,7 +226,7 @@ async def test_a_signal_stops_cleanly(log: _Log, number: signal.Signals) -> None
     assert signal.getsignal(number) in (signal.SIG_DFL, signal.default_int_handler)
 
 
-async def test_an_end_without_a_signal_is_told_apart(log: _Log) -> None:
+async def test_an_exit_without_a_signal_returns_none_or_raises(log: _Log) -> None:
     """A daemon that ends by itself returns None, one that fails raises what it raised."""
 
     async def done() -> None: ...
@@ -252,7 +254,7 @@ async def test_an_error_while_stopping_is_raised(log: _Log) -> None:
 
 
 @pytest.mark.parametrize("is_second_signal", [False, True], ids=["grace is over", "second signal"])
-async def test_a_daemon_that_hangs_is_given_up(log: _Log, is_second_signal: bool) -> None:
+async def test_a_hanging_shutdown_is_abandoned(log: _Log, is_second_signal: bool) -> None:
     """The end of the grace period, or a second signal, ends the wait for a clean-up that hangs."""
     release = asyncio.Event()
 
@@ -271,7 +273,7 @@ async def test_a_daemon_that_hangs_is_given_up(log: _Log, is_second_signal: bool
     release.set()
 
 
-async def test_the_first_of_several_wins_and_the_others_have_ended() -> None:
+async def test_the_first_task_to_finish_cancels_the_others() -> None:
     """Also when it fails, and when the caller is cancelled."""
     ended = []
 

@@ -1,4 +1,4 @@
-"""What is read on a machine, whatever is unusual about it."""
+"""Preflight checks read the state of ordinary and unusual hosts."""
 
 from __future__ import annotations
 
@@ -68,12 +68,12 @@ def write(root: Path, files: dict[str, str]) -> None:
         path.write_text(text)
 
 
-def test_an_empty_machine(tmp_path: Path) -> None:
+def test_missing_system_files_cause_no_findings(tmp_path: Path) -> None:
     """Files that are not there are not complained about."""
     assert said(tmp_path) == ""
 
 
-def test_files_that_cannot_be_read(tmp_path: Path) -> None:
+def test_unreadable_system_files_cause_no_findings(tmp_path: Path) -> None:
     """Nor are those that are something else."""
     for name in ("proc/net/tcp", "proc/net/route", "proc/net/fib_trie", "etc/os-release"):
         (tmp_path / name).mkdir(parents=True)
@@ -81,7 +81,7 @@ def test_files_that_cannot_be_read(tmp_path: Path) -> None:
     assert checks.detect_advertise_address(tmp_path) == ""
 
 
-def test_who_has_a_port(tmp_path: Path) -> None:
+def test_a_busy_port_is_reported_with_its_process(tmp_path: Path) -> None:
     """The process is found by its socket."""
     line = "   0: 00000000:1CE8 00000000:0000 0A 00000000:00000000 00:00000000 00000000 0 0 41 1 0"
     write(
@@ -98,7 +98,7 @@ def test_who_has_a_port(tmp_path: Path) -> None:
     assert said(tmp_path, is_resumed=True) == ""
 
 
-def test_the_tunnel_of_an_earlier_cluster(tmp_path: Path) -> None:
+def test_an_earlier_clusters_tunnel_is_no_port_conflict(tmp_path: Path) -> None:
     """It is no other program's; one of somebody else has no process either."""
     line = "9: 00000000:12B6 00000000:0000 07 00000000:00000000 00:00000000 00000000 0 0 5 2 0"
     write(tmp_path, {"proc/net/udp": f"head\n{line}\n"})
@@ -107,7 +107,7 @@ def test_the_tunnel_of_an_earlier_cluster(tmp_path: Path) -> None:
     assert said(tmp_path) == ""
 
 
-def test_the_wireguard_ports(tmp_path: Path) -> None:
+def test_wireguard_ports_are_checked_only_for_encryption(tmp_path: Path) -> None:
     """Only encryption needs them, and dray's own interface may hold its port."""
     line = "9: 00000000:1CF2 00000000:0000 07 00000000:00000000 00:00000000 00000000 0 0 5 2 0"
     write(tmp_path, {"proc/net/udp": f"head\n{line}\n"})
@@ -117,7 +117,7 @@ def test_the_wireguard_ports(tmp_path: Path) -> None:
     assert said(tmp_path, encryption=EncryptionNeed.REQUIRED) == ""
 
 
-def test_a_machine_of_a_cluster(tmp_path: Path) -> None:
+def test_an_existing_member_is_refused_unless_resuming(tmp_path: Path) -> None:
     """It has settings, which a second try may find."""
     write(tmp_path, {"etc/dray/node.toml": ""})
     assert "belongs to a cluster already" in said(tmp_path)
@@ -137,7 +137,7 @@ def test_a_machine_of_a_cluster(tmp_path: Path) -> None:
     ],
     ids=["away", "busy", "old", "strange", "list", "hangs", "nftables"],
 )
-def test_engines(
+def test_each_engine_failure_gives_a_one_line_finding(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, answer: Answer, text: str
 ) -> None:
     """However the engine behaves, there is a sentence."""
@@ -149,7 +149,7 @@ def test_engines(
     assert len(found.splitlines()) == 1
 
 
-def test_what_is_switched_on_anyway_is_no_warning(
+def test_no_warning_if_live_restore_is_about_to_be_enabled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next step lets containers outlive their engine."""
@@ -157,14 +157,16 @@ def test_what_is_switched_on_anyway_is_no_warning(
     assert said(tmp_path) == ""
 
 
-def test_without_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_non_root_user_is_asked_for_root(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing is tried that would fail for that reason alone."""
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(checks, "fetch_docker_info", engine(fails(AssertionError("asked"))))
     assert said(tmp_path).startswith("problem  this needs root")
 
 
-def test_a_small_kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_kernel_features_are_reported(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """What it refuses is said in its own words."""
 
     def run(*argv: str, text: str = "") -> str:
@@ -183,7 +185,7 @@ def test_a_small_kernel(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None
     )
 
 
-def test_busybox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busybox_ip_counts_as_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its `ip` cannot do what the node asks for, its `modprobe` can."""
     write(tmp_path, {"bin/busybox": "", "etc/os-release": "NAME='Alpine'\nID=alpine\n"})
     (tmp_path / "lib/modules" / os.uname().release).mkdir(parents=True)
@@ -197,7 +199,7 @@ def test_busybox(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     ]
 
 
-def test_python_modules() -> None:
+def test_this_installation_lacks_no_python_packages() -> None:
     """This installation has what the daemons need."""
     assert not list(checks._find_missing_python_packages(is_manager=True))
 

@@ -28,7 +28,9 @@ from tests.support.compose_cases.files import config_of, service_of
     ],
     ids=str,
 )
-def test_ports(spec: str, expected: list[tuple[str, str, int, str]]) -> None:
+def test_short_port_syntax_is_expanded(
+    spec: str, expected: list[tuple[str, str, int, str]]
+) -> None:
     """Every short form of a port, ranges in the official order."""
     ports = [
         (each.get("host_ip", ""), each.get("published", ""), each["target"], each["protocol"])
@@ -73,7 +75,7 @@ def test_ports(spec: str, expected: list[tuple[str, str, int, str]]) -> None:
     ],
     ids=str,
 )
-def test_volumes(spec: str, expected: dict[str, Any]) -> None:
+def test_short_volume_syntax_is_expanded(spec: str, expected: dict[str, Any]) -> None:
     """Every short form of a mount."""
     assert parse_volume(spec) == expected
 
@@ -95,7 +97,7 @@ def test_volumes(spec: str, expected: dict[str, Any]) -> None:
     ],
     ids=str,
 )
-def test_commands(line: str, words: list[str]) -> None:
+def test_a_command_string_is_split_as_in_compose(line: str, words: list[str]) -> None:
     """A command in one text is split as the official tool does it."""
     assert split_command(line) == words
 
@@ -114,7 +116,7 @@ def test_commands(line: str, words: list[str]) -> None:
         (90_061_000_000_000, "25h1m1s"),
     ],
 )
-def test_durations(duration_ns: int, text: str) -> None:
+def test_durations_are_formatted_as_in_go(duration_ns: int, text: str) -> None:
     """Durations are printed as Go prints them."""
     assert format_go_duration(duration_ns) == text
 
@@ -232,14 +234,14 @@ _FORMS: list[tuple[str, str, object]] = [
 
 
 @pytest.mark.parametrize(("line", "key", "expected"), _FORMS, ids=[each[0] for each in _FORMS])
-def test_form(line: str, key: str, expected: object) -> None:
+def test_values_are_normalized_as_in_compose(line: str, key: str, expected: object) -> None:
     """Each kind of value has the form that the official tool gives it."""
     value = service_of(f"services:\n  web:\n    image: x\n    {line}\n").get(key)
     assert value == expected
     assert type(value) is type(expected)
 
 
-def test_implied_parts() -> None:
+def test_default_networks_names_and_dependencies_are_added() -> None:
     """Default networks, names and dependencies are there without being said."""
     config = config_of("""
 services:
@@ -270,7 +272,7 @@ secrets: {s: {environment: S}}
     assert config["secrets"] == {"s": {"environment": "S", "name": "shop_s"}}
 
 
-def test_views() -> None:
+def test_json_omits_nested_foreign_extensions_and_yaml_keeps_them() -> None:
     """JSON shows extensions at the top and dray's own; YAML shows all, and nothing unset."""
     config = config_of("""
 x-top: {a: 1}
@@ -294,7 +296,7 @@ models: {m: {model: n}}
     assert as_yaml["networks"] == {"default": {"name": "shop_default"}}
 
 
-def test_home() -> None:
+def test_a_tilde_expands_to_the_home_directory() -> None:
     """`~` is the home folder; without one it is no folder of the project."""
     text = "services: {web: {image: x, volumes: ['~/d:/d']}}\n"
     known = service_of(text, environment={"HOME": "/people/me"})
@@ -302,12 +304,12 @@ def test_home() -> None:
     assert service_of(text)["volumes"][0]["source"] == "/nonexistent/d"
 
 
-def test_version_is_forgotten() -> None:
+def test_the_obsolete_version_key_is_dropped() -> None:
     """The obsolete top-level version is taken and dropped."""
     assert "version" not in config_of("version: '3'\nservices: {web: {image: x}}\n")
 
 
-def test_names_that_people_choose_are_printed_as_they_are() -> None:
+def test_user_chosen_names_are_printed_unchanged() -> None:
     """Also those that are keys of Compose elsewhere."""
     variables: dict[str, Any] = {"Path": "/bin", "command": None, "resources": {}}
     config = {"services": {"web": {"command": None, "environment": variables}}}

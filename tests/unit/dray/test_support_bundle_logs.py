@@ -32,7 +32,7 @@ def a_line(event, **fields):
     ],
     ids=range(9),
 )
-def test_only_listed_parts_are_kept(log, kept):
+def test_only_allowlisted_log_fields_are_kept(log, kept):
     """A secret has no form by which to recognize it."""
     filtered = filter_log(log.encode())
     assert "CANARY" not in filtered
