@@ -46,12 +46,12 @@ def test_what_was_offered_is_offered(
         ),
     ],
 )
-def test_a_break_is_found(then: Any, now: Any, said: str) -> None:
+def test_each_kind_of_breaking_change_is_detected(then: Any, now: Any, said: str) -> None:
     """Each way to break a program that this comparison is for."""
     assert list(surface.missing(then, now)) == [said]
 
 
-def test_more_is_no_break() -> None:
+def test_additions_are_not_breaking_changes() -> None:
     """New names, flags, members and optional arguments disturb nobody."""
     then = {"f": {"call": "a"}, "E": {"members": ["ONE"]}}
     now = {"f": {"call": "a, b=, *, c="}, "E": {"members": ["ONE", "TWO"]}, "g": {"call": ""}}

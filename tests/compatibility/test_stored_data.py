@@ -14,7 +14,7 @@ RELEASES: Final = sorted(Path(__file__).parent.glob("format_*"))
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_everything_reads_as_it_did(release: Path) -> None:
+def test_data_of_earlier_releases_reads_unchanged(release: Path) -> None:
     """Every record, file and label means what the release that wrote it took it to mean."""
     then = json.loads((release / "read.json").read_text())
     now = json.loads(json.dumps(reading.read(json.loads((release / "stored.json").read_text()))))
@@ -22,7 +22,7 @@ def test_everything_reads_as_it_did(release: Path) -> None:
     assert list(reading.changed(then, now, "")) == []
 
 
-def test_a_change_is_found() -> None:
+def test_a_removed_or_changed_field_is_detected() -> None:
     """A field that is gone, or that means something else, is named; a new one is not."""
     then = {"a": [{"b": 1, "c": 2}]}
     assert list(reading.changed(then, {"a": [{"b": 1, "c": 2, "new": 0}]}, "")) == []

@@ -127,7 +127,9 @@ def test_a_cluster_of_format_1_goes_on(lab_factory: LabFactory, tmp_path: Path) 
 
 
 @pytest.mark.timeout(300)
-def test_a_later_cluster_of_format_1_goes_on(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_a_later_format_1_cluster_upgrades_without_replacing_containers(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """Neither the upgrade nor the next `dray up` replaces a container, whatever it mounts."""
     lab = lab_factory(1)
     (host,) = lab.hosts

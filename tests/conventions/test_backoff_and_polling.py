@@ -71,6 +71,6 @@ def test_no_back_off_or_polling_loop_is_written_by_hand() -> None:
         "while clock.monotonic_s() - started_s < TIMEOUT_S: await clock.sleep(1)",
     ],
 )
-def test_the_usual_forms_are_found(statement: str) -> None:
+def test_hand_written_back_offs_and_polling_loops_are_detected(statement: str) -> None:
     """The check fails when it should."""
     assert list(find_hand_written(ast.parse(f"async def wait():\n    {statement}")))

@@ -63,7 +63,7 @@ def test_every_program_is_in_the_table():
     assert not findings, tree.report(findings)
 
 
-def test_programs_are_found():
+def test_program_names_are_detected_in_source():
     """In arguments, in variables, and in calls that run in a thread."""
     source = "A = ('a', '-v')\nrun_program((*A, 'x'))\nto_thread(shutil.which, 'b')\nrun_tool('c')"
     assert [name for _, name in find_programs(ast.parse(source))] == ["a", "b", "c"]

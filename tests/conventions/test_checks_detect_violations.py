@@ -117,7 +117,7 @@ def faulty_tests(tmp_path_factory: pytest.TempPathFactory) -> Verdict:
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_fault_in_a_test_is_found(faulty_tests: Verdict, name: str) -> None:
+def test_the_guard_reports_each_faulty_test_with_its_line(faulty_tests: Verdict, name: str) -> None:
     """A test with this fault fails, and the output names its file and line."""
     _, line, text = FAULTS[name]
     assert faulty_tests.names(f"tests/unit/test_{name}.py", line, text), faulty_tests.output
@@ -207,19 +207,19 @@ def spoilt(tmp_path_factory: pytest.TempPathFactory) -> Spoilt:
 
 
 @pytest.mark.parametrize("name", BREACHES)
-def test_breach_is_found(spoilt: Spoilt, name: str) -> None:
+def test_each_rule_violation_fails_a_static_check(spoilt: Spoilt, name: str) -> None:
     """A file that breaks this rule fails a static layer, which names file and line."""
     breach = BREACHES[name]
     assert spoilt.verdict.names(breach.path, spoilt.lines[name], breach.says), spoilt.verdict.output
 
 
-def test_renumbered_field_is_found(spoilt: Spoilt) -> None:
+def test_a_renumbered_proto_field_fails_the_check(spoilt: Spoilt) -> None:
     """A field with a new number breaks peers of another version and fails the check."""
     says = "Previously present field"
     assert spoilt.verdict.names(spoilt.renumbered, None, says), spoilt.verdict.output
 
 
-def test_every_layer_counts_its_breach(spoilt: Spoilt) -> None:
+def test_every_static_layer_counts_its_violation(spoilt: Spoilt) -> None:
     """Each of the four layers has failed, and the last line is the plain count."""
     for layer in ("lint", "imports", "proto", "conventions"):
         assert re.search(rf"^{layer} .* [1-9]\d* failed", spoilt.verdict.output, re.MULTILINE), (
@@ -228,7 +228,7 @@ def test_every_layer_counts_its_breach(spoilt: Spoilt) -> None:
     assert re.fullmatch(r"\d+ passed, \d+ failed", spoilt.verdict.output.splitlines()[-1])
 
 
-def test_empty_layer_is_found(tmp_path: Path) -> None:
+def test_a_layer_without_tests_fails(tmp_path: Path) -> None:
     """A layer that runs no test fails."""
     verdict = Copy(tmp_path / "tree", without=("tests/unit/",)).test("--layer", "unit")
     assert verdict.status == 1

@@ -83,7 +83,7 @@ def test_modules_are_short() -> None:
     assert not found, tree.report(found)
 
 
-def test_no_handler_takes_every_error() -> None:
+def test_only_listed_supervisors_catch_every_exception() -> None:
     """In the source packages only the listed supervisors catch everything."""
     found = [
         tree.shown(path, handler.lineno, f"{name} catches every error; name those it expects")
@@ -95,7 +95,7 @@ def test_no_handler_takes_every_error() -> None:
     assert not found, tree.report(found)
 
 
-def test_every_module_says_what_it_answers() -> None:
+def test_every_module_has_a_summary_sentence() -> None:
     """Every module opens with a docstring of which the first line is a whole sentence."""
     found = []
     for path in tree.modules():
@@ -105,7 +105,7 @@ def test_every_module_says_what_it_answers() -> None:
     assert not found, tree.report(found)
 
 
-def test_every_test_says_what_it_proves() -> None:
+def test_every_test_has_a_docstring() -> None:
     """Every test function has a docstring, also the ones in classes."""
     found = [
         tree.shown(path, function.lineno, f"{function.name} does not say what it proves")

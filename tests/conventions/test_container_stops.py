@@ -94,6 +94,6 @@ def test_only_the_listed_modules_end_containers():
         ("process.kill(); items.remove(1); runtime.remove_volume(name)", set()),
     ],
 )
-def test_the_check_finds_what_it_should(source, names):
+def test_container_stop_calls_are_detected_without_false_matches(source, names):
     """Also under another name, and nothing that only looks alike."""
     assert find_stops(ast.parse(source)) == names

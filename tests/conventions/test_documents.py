@@ -42,7 +42,7 @@ def named_verbs(path: Path) -> Iterator[tuple[int, str]]:
         yield line_of(text, match.start()), match[1]
 
 
-def test_commands_exist() -> None:
+def test_documented_dev_sh_commands_exist() -> None:
     """Every `./dev.sh VERB` in a document is a verb that its help lists."""
     known = verbs()
     found = [
@@ -84,7 +84,7 @@ def test_links_resolve() -> None:
     assert not found, tree.report(found)
 
 
-def test_files_exist() -> None:
+def test_documented_files_exist() -> None:
     """Every file that a document names by its last steps is there; capitals stand for any name."""
     steps = [path.relative_to(tree.TOP).parts for path in tree.files()]
     ends = {"/".join(parts[start:]) for parts in steps for start in range(len(parts))}

@@ -64,7 +64,7 @@ def test_a_message_becomes_an_exported_class(tmp_path: Path) -> None:
     ],
     ids=["hint", "required", "type"],
 )
-def test_mistakes_are_reported(tmp_path: Path, definitions: str, finding: str) -> None:
+def test_a_misspelled_hint_is_reported(tmp_path: Path, definitions: str, finding: str) -> None:
     """Nothing is generated from a misspelled hint, which could put a secret into a log."""
     with pytest.raises(ContractError, match=f"^proto/pets.proto:8:1:{finding}"):
         generate(tmp_path, definitions)

@@ -69,7 +69,7 @@ def mistakes_in(page: str) -> list[str]:
 
 
 @pytest.mark.parametrize("path", PAGES, ids=lambda path: str(path.relative_to(tree.TOP)))
-def test_commands_parse(path: Path) -> None:
+def test_documented_dray_commands_parse(path: Path) -> None:
     """Commands, actions and flags exist, in code blocks and in prose."""
     mistakes = mistakes_in(path.read_text())
     assert not mistakes, tree.report(mistakes)

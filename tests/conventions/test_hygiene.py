@@ -51,7 +51,7 @@ def lines() -> Iterator[tuple[Path, int, str]]:
             yield path, number, line
 
 
-def test_no_registry_is_named() -> None:
+def test_no_file_names_a_package_registry() -> None:
     """No file names a package registry or mirror: it works behind whichever one is configured."""
     found = [
         tree.shown(path, number, f"names the registry {host}")
@@ -64,7 +64,7 @@ def test_no_registry_is_named() -> None:
     assert not found, tree.report(found)
 
 
-def test_no_path_of_one_machine() -> None:
+def test_no_file_has_a_machine_specific_path() -> None:
     """No file names a folder that only somebody's machine has."""
     found = [
         tree.shown(path, number, f"names a folder of one machine: {match[0]}")
@@ -138,7 +138,7 @@ def test_lock_is_hashed() -> None:
     assert not bare, bare
 
 
-def test_a_host_of_the_lab_lists_its_containers_itself() -> None:
+def test_lab_code_avoids_the_sdks_container_list() -> None:
     """The SDK's own list fails when a container is removed meanwhile."""
     raw = ".".join(("docker", "containers", "list"))
     found = [

@@ -6,18 +6,18 @@ from dray.compose.schema.support import KEY_SUPPORT_TABLE
 from tests.tools.manual import __main__ as manual
 
 
-def test_the_tables_are_current() -> None:
+def test_generated_tables_are_up_to_date() -> None:
     """The committed pages have the tables that the code generates."""
     assert not manual.stale(), f"run: {manual.COMMAND}"
 
 
-def test_every_table_has_a_place() -> None:
+def test_every_generated_table_is_on_one_page() -> None:
     """Each generated table stands in one page."""
     pages = "".join(path.read_text("utf-8") for path in manual.DOCS.rglob("*.md"))
     assert all(pages.count(f"<!-- table: {name} -->\n") == 1 for name in manual.TABLES)
 
 
-def test_every_compose_key_is_found() -> None:
+def test_every_compose_key_is_documented() -> None:
     """Every key that a file, a service, a network … can have is listed by its own name."""
     text = manual.TABLES["compose.keys"]()
     sections = ("services.*.", "networks.*.", "volumes.*.", "configs.*.", "secrets.*.")

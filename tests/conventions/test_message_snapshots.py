@@ -22,7 +22,7 @@ def checking(path: Path) -> set[str]:
     }
 
 
-def test_each_text_has_its_test() -> None:
+def test_each_snapshot_belongs_to_an_existing_test() -> None:
     """No text stays behind when its test goes or stops checking it."""
     found = [
         f"{file.name}: {module} {test}: no such test; {COMMAND}"
@@ -34,7 +34,7 @@ def test_each_text_has_its_test() -> None:
     assert not found, tree.report(found)
 
 
-def test_files_are_as_written() -> None:
+def test_snapshot_files_are_in_canonical_form() -> None:
     """They are read back whole, and nobody has written into them by hand."""
     for file in FOLDER.glob("*.txt"):
         assert written(read(file)) == file.read_text("utf-8"), f"{file.name}: {COMMAND}"

@@ -123,7 +123,7 @@ def test_source_archive_can_build_a_wheel(distributions: Path) -> None:
     assert not {name for name in names if name.startswith(("tests/", "benchmarks/", ".ci/"))}
 
 
-def test_entry_point(wheel: Path) -> None:
+def test_the_wheel_installs_only_the_dray_command(wheel: Path) -> None:
     """The wheel installs one command, `dray`."""
     with zipfile.ZipFile(wheel) as archive:
         (name,) = [n for n in archive.namelist() if n.endswith("/entry_points.txt")]
@@ -131,7 +131,7 @@ def test_entry_point(wheel: Path) -> None:
     assert [line for line in lines if "=" in line] == ["dray = dray.cli.__main__:main"]
 
 
-def test_licence(wheel: Path, about: Message) -> None:
+def test_the_wheel_declares_and_includes_the_apache_licence(wheel: Path, about: Message) -> None:
     """The wheel says that it is under the Apache License 2.0 and carries the text."""
     assert about["License-Expression"] == "Apache-2.0"
     with zipfile.ZipFile(wheel) as archive:
@@ -173,7 +173,9 @@ def _requires(name: str) -> tuple[str, ...]:
     ],
     ids=["client", "node", "scheduler", "all"],
 )
-def test_extras(about: Message, extras: set[str], present: set[str], absent: set[str]) -> None:
+def test_each_extra_installs_only_its_dependencies(
+    about: Message, extras: set[str], present: set[str], absent: set[str]
+) -> None:
     """Only a scheduler needs numpy, and nothing needs the Docker SDK's own SSH client."""
     brought = required(about.get_all("Requires-Dist") or [], extras)
     assert present <= brought

@@ -36,7 +36,7 @@ def bound_names(path: Path) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("name", public_packages())
-def test_all_is_what_the_package_offers(name: str) -> None:
+def test_dunder_all_lists_exactly_the_public_names(name: str) -> None:
     """`__all__` lists each public name of a package once, and nothing that is not there."""
     module = importlib.import_module(name)
     assert module.__file__ is not None

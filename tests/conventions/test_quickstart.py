@@ -12,7 +12,7 @@ STEPS = read_steps((tree.TOP / "README.md").read_text())
 GUIDE = (tree.TOP / "docs/guides/install.md").read_text()
 
 
-def test_the_steps_are_those_that_the_machines_expect() -> None:
+def test_the_quick_start_steps_match_the_vm_tests() -> None:
     """`./dev.sh machines` builds the bundle itself, and types the rest."""
     assert STEPS["bundle"].commands == ("pipx install .",)
     init, add = STEPS["cluster"].commands
@@ -29,7 +29,7 @@ def test_the_guide_opens_the_same_ports_as_dray() -> None:
     )
 
 
-def test_there_is_one_way_to_install() -> None:
+def test_all_pages_show_the_same_install_commands() -> None:
     """The README, the tutorial and the installation guide show the same commands."""
     for page in (GUIDE, (tree.TOP / "docs/tutorial.md").read_text()):
         assert all(command in page for command in STEPS["bundle"].commands)

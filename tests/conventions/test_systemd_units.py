@@ -1,4 +1,4 @@
-"""The systemd units start what there is, where its settings say, and end it cleanly."""
+"""The systemd units start the daemons with the right paths, and stop them cleanly."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def test_there_is_a_unit_for_each_daemon() -> None:
 
 
 @pytest.mark.parametrize("program", SETTINGS)
-def test_a_unit_starts_its_daemon_again_and_lets_it_end(program: str) -> None:
+def test_a_unit_restarts_its_daemon_and_allows_a_graceful_stop(program: str) -> None:
     """Its command is the one of the README's installation; systemd waits longer than it does."""
     service = unit(program)["Service"]
     command, *arguments = shlex.split(service["ExecStart"])
@@ -113,7 +113,7 @@ def test_containers_and_their_secrets_outlive_the_nodes_daemon() -> None:
 
 
 @pytest.mark.parametrize("name", ["etcd", "scheduler"])
-def test_what_holds_keys_can_do_nothing_else_as_root(name: str) -> None:
+def test_units_that_hold_keys_are_sandboxed(name: str) -> None:
     """It reads root's keys and writes its own folder; Docker's socket is out of its reach."""
     service = parsed(installed(name))["Service"]
     assert "DynamicUser" not in service
@@ -127,7 +127,7 @@ def test_what_holds_keys_can_do_nothing_else_as_root(name: str) -> None:
     )
 
 
-def test_etcd_is_never_given_up() -> None:
+def test_the_etcd_unit_always_restarts() -> None:
     """Its address may come late, and it ends after those that store in it."""
     etcd = parsed(installed("etcd"))
     drop_in = parsed((FOLDER / "etcd.service.d/dray.conf").read_text())
@@ -154,14 +154,14 @@ def test_dockers_api_is_served_where_nodes_look_for_it() -> None:
 
 
 @pytest.mark.parametrize("program", ["docker-api", "node"])
-def test_a_socket_that_containers_have_is_never_given_up(program: str) -> None:
+def test_the_docker_api_socket_has_no_start_limit(program: str) -> None:
     """A start limit would end the socket's unit, too; 500 streams need more than 1,024 files."""
     assert unit(program)["Unit"]["StartLimitIntervalSec"] == "0"
     assert int(unit(program)["Service"]["LimitNOFILE"]) >= 4 * CONNECTIONS_MAX
 
 
 @pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="needs systemd-analyze")
-def test_systemd_understands_what_dray_installs(tmp_path: Path) -> None:
+def test_systemd_verifies_the_units_without_warnings(tmp_path: Path) -> None:
     """It has nothing to say about them; there may be other units on the machine."""
     for name in DAEMONS:
         (tmp_path / f"dray-{name}.service").write_text(installed(name))

@@ -63,6 +63,6 @@ def test_only_the_gate_stops_tasks():
         "build_steps(GateDecision(actions))",
     ],
 )
-def test_a_bypass_is_found(source):
+def test_each_stop_gate_bypass_is_detected(source):
     """Each way around the gate."""
     assert list(find_bypasses("scheduler/new.py", ast.parse(source)))

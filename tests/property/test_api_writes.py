@@ -1,4 +1,4 @@
-"""Whatever is asked in whatever order, the store stays whole, and nothing comes twice."""
+"""Any sequence of writes leaves the store consistent."""
 
 from __future__ import annotations
 
@@ -151,7 +151,7 @@ SPECS = st.builds(
 
 @settings(max_examples=60)
 @given(st.data())
-def test_any_sequence_of_writes_keeps_the_store_whole(data: st.DataObject) -> None:
+def test_any_sequence_of_writes_keeps_the_store_consistent(data: st.DataObject) -> None:
     """Numbers are given once, addresses and ports have one owner, drafts tell what comes."""
     world = World()
     for _ in range(data.draw(st.integers(1, 12))):
@@ -211,7 +211,7 @@ def _drop(world: World, project: str) -> None:
 
 @settings(max_examples=60)
 @given(SPECS)
-def test_what_is_applied_again_changes_nothing(spec: ProjectSpec) -> None:
+def test_reapplying_a_project_changes_nothing(spec: ProjectSpec) -> None:
     """The same project a second time is no change, whatever dray chose for it."""
     world = World()
     if world.carry_out(_applying(spec, removes=True)) is None:

@@ -1,4 +1,4 @@
-"""Services that hang together by volumes end on one node, however they do, or wait for one."""
+"""Services that share volumes run on one node, or wait for one."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_with_room_all_run_and_each_group_on_one_node(
 
 
 @given(specs=projects, cpus=st.lists(st.integers(0, 9), min_size=1, max_size=4))
-def test_without_room_nobody_takes_the_data_apart(
+def test_a_group_is_never_split_for_lack_of_capacity(
     specs: tuple[ServiceSpec, ...], cpus: list[int]
 ) -> None:
     """As long as one node could take a task of each service, no group is on two."""

@@ -133,7 +133,7 @@ def test_every_prefix_of_the_batches_is_whole_steps(
 
 @settings(max_examples=30)
 @given(plans())
-def test_ends_come_before_beginnings(plan: tuple[Snapshot, list[AssignmentStep]]) -> None:
+def test_stops_are_committed_before_starts(plan: tuple[Snapshot, list[AssignmentStep]]) -> None:
     """What frees room is committed no later than what may need it."""
     snapshot, steps = plan
     order = [step for batch in step_batches(snapshot, steps, EPOCH) for step in batch.steps]
@@ -141,7 +141,7 @@ def test_ends_come_before_beginnings(plan: tuple[Snapshot, list[AssignmentStep]]
     assert begins == sorted(begins)
 
 
-def test_a_node_that_dies_with_all_its_tasks_fits() -> None:
+def test_failover_of_a_full_node_fits_the_transaction_limits() -> None:
     """One node's 508 tasks move to 508 others: its key is written again and again, in step."""
     tasks = [a_task(number, slot_of(number)) for number in range(508)]
     snapshot = a_snapshot(tasks={1: tasks})
@@ -162,7 +162,7 @@ def test_a_node_that_dies_with_all_its_tasks_fits() -> None:
         check_limits(batch, snapshot)
 
 
-def test_full_nodes_are_bounded_by_bytes() -> None:
+def test_transactions_of_full_nodes_stay_within_the_byte_limit() -> None:
     """Full nodes with long names make smaller transactions rather than too large ones."""
     tasks = {
         node: [

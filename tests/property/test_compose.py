@@ -116,7 +116,7 @@ def test_escaped_text_comes_back(text: str) -> None:
 
 
 @given(st.text(alphabet="${}:-?+AB_ \n", max_size=40))
-def test_any_template_ends(template: str) -> None:
+def test_any_template_is_substituted_or_refused(template: str) -> None:
     """Any text is replaced or refused, never anything else."""
     variables: dict[str, str] = {"A": "x", "B": ""}
     try:
@@ -168,7 +168,7 @@ def test_any_bytes_are_taken_or_refused(content: bytes) -> None:
 
 
 @given(_PROJECTS)
-def test_every_part_has_a_place(project: dict[str, Any]) -> None:
+def test_every_service_and_key_has_a_source_position(project: dict[str, Any]) -> None:
     """Each service, and each key that the file says of it, has a place in the file."""
     canonical = canonical_of(_text(project))
     for name, service in project["services"].items():

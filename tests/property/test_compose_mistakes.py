@@ -41,7 +41,7 @@ def _told(text: str) -> list[str]:
 
 
 @given(st.sampled_from(_MISTAKES), st.sampled_from(_MISTAKES))
-def test_two_mistakes_are_both_told(first: str, second: str) -> None:
+def test_two_mistakes_are_both_reported(first: str, second: str) -> None:
     """Two services with a mistake each: both are told as they are alone, and nothing else."""
     assert len(_MISTAKES) >= _KINDS_MIN
     # `deploy:` makes the file a stack, in which a host without an address is only a warning.

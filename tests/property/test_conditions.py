@@ -1,4 +1,4 @@
-"""Nobody is judged for more than what is known, whatever is reported."""
+"""A node's condition never claims more than the evidence shows."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def evidence(draw: st.DrawFn) -> PeerEvidence:
 
 
 @given(STREAMS, evidence())
-def test_down_is_never_guessed(stream: StreamStatus, said: PeerEvidence) -> None:
+def test_a_node_is_down_only_with_enough_evidence(stream: StreamStatus, said: PeerEvidence) -> None:
     """A node is down only when it left, or nobody hears it and enough of those asked miss it."""
     if node_condition(stream, said, NOW_S) is not NodeCondition.DOWN:
         return
@@ -59,7 +59,7 @@ def test_a_live_stream_is_never_lost(stream: StreamStatus, said: PeerEvidence) -
 
 
 @given(STREAMS, evidence(), st.randoms(use_true_random=False))
-def test_who_reported_first_does_not_matter(
+def test_the_order_of_findings_does_not_matter(
     stream: StreamStatus, said: PeerEvidence, random: st.DataObject
 ) -> None:
     """The order of findings changes nothing."""

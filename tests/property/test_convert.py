@@ -30,7 +30,7 @@ MESSAGES: dict[str, type[Message]] = {
 @pytest.mark.parametrize("name", sorted(CONVERTED))
 @settings(max_examples=10)
 @given(data=st.data())
-def test_what_is_sent_is_what_arrives(name: str, data: st.DataObject) -> None:
+def test_every_model_class_round_trips_through_protobuf(name: str, data: st.DataObject) -> None:
     """Model to message to bytes to message to model is the identity, for every class."""
     cls = CLASSES[name]
     value: object = data.draw(values_of(name))

@@ -97,7 +97,7 @@ def test_queries_are_read_as_dnspython_writes_them(
 
 
 @given(st.binary(max_size=80), st.booleans())
-def test_any_bytes_are_read_or_told(tail: bytes, has_header: bool) -> None:
+def test_any_bytes_parse_as_a_query_or_as_malformed(tail: bytes, has_header: bool) -> None:
     """Whatever arrives, it is a query or malformed; what is malformed is answered by a header."""
     data = (b"\x12\x34\x01\0\0\1\0\0\0\0\0\0" + tail) if has_header else tail
     found = parse_query(data)
@@ -110,7 +110,7 @@ def test_any_bytes_are_read_or_told(tail: bytes, has_header: bool) -> None:
 
 
 @given(st.binary(max_size=100))
-def test_any_bytes_have_ttls_or_not(data: bytes) -> None:
+def test_ttl_scanning_never_reads_past_the_end(data: bytes) -> None:
     """Where the TTLs are is found without reading beyond the end, whatever the bytes."""
     found = find_ttl_offsets(data)
     assert found is None or all(12 <= at <= len(data) - 4 for at in found)
@@ -138,7 +138,7 @@ def responses(draw: st.DrawFn) -> tuple[UpstreamQuestion, bytes]:
 
 
 @given(responses(), st.none() | st.integers(0, 65_535))
-def test_any_answer_of_an_upstream_is_taken_or_not(
+def test_any_upstream_response_is_rejected_or_relayed_well_formed(
     given: tuple[UpstreamQuestion, bytes], payload: int | None
 ) -> None:
     """Whatever an upstream sends, it is passed over or told on as a message that fits the query."""
@@ -221,7 +221,7 @@ def answer_of(zone: Zone, data: bytes, asker: DnsClient) -> EncodedResponse | Fo
 
 @settings(max_examples=15)
 @given(changes())
-def test_kept_answers_are_never_stale(steps: list[tuple[object, ...]]) -> None:
+def test_cached_answers_are_never_stale(steps: list[tuple[object, ...]]) -> None:
     """After every change an answer that is still kept is what a zone that is recreated gives."""
     world = World()
     cache = ResponseCache()
@@ -249,7 +249,7 @@ def test_kept_answers_are_never_stale(steps: list[tuple[object, ...]]) -> None:
 
 @settings(max_examples=15)
 @given(changes())
-def test_a_mirror_is_as_good_as_the_view(steps: list[tuple[object, ...]]) -> None:
+def test_the_mirrored_view_answers_like_the_original(steps: list[tuple[object, ...]]) -> None:
     """Told of each change, the server's process answers as if it had the view itself."""
     world = World()
     sent = DeltaEncoder()

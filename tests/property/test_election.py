@@ -135,7 +135,7 @@ def test_terms_never_overlap_and_end_with_the_lease(steps: list[tuple[Event, flo
 
 
 @given(st.lists(EVENTS, max_size=30))
-def test_a_machine_never_falls_asleep(events: list[Event]) -> None:
+def test_the_election_always_has_a_pending_operation_or_timer(events: list[Event]) -> None:
     """Unless it stops, something is on its way or there is a time to wake up at."""
     machine = ElectionStateMachine(ElectionConfig(IDS[0], TTL_S))
     asked: set[type[Effect]] = set()
@@ -158,7 +158,7 @@ def test_a_machine_never_falls_asleep(events: list[Event]) -> None:
     ]
 )
 @example(OWN_KEY_OF_AN_OLD_TERM)
-def test_time_that_has_come_leads_somewhere(events: list[Event]) -> None:
+def test_a_due_timer_never_causes_a_busy_loop(events: list[Event]) -> None:
     """Waking up at the time that was named does not name the same time again: no busy loop."""
     machine = ElectionStateMachine(ElectionConfig(IDS[0], TTL_S))
     for event in events:

@@ -219,7 +219,7 @@ def test_the_table_equals_a_full_computation(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_the_zone_equals_a_new_one(seed):
+def test_an_incrementally_updated_zone_equals_a_new_one(seed):
     """And each answer that changed has a key among those that the change invalidates."""
     cluster = Cluster(seed, slots=(1, 3)[seed % 2])
     names = ["web", "tasks.web", "1.web", "www", "host-1", "host-2", "shop-web-2", "web.a"]

@@ -55,7 +55,7 @@ def contents(store: FactStore) -> object:
 
 
 @given(st.lists(facts, max_size=12), st.randoms(use_true_random=False))
-def test_order_does_not_matter(given_facts: list[Fact], rng: random.Random) -> None:
+def test_merge_order_does_not_matter(given_facts: list[Fact], rng: random.Random) -> None:
     """Merging is commutative and associative: any order of the same facts ends the same."""
     shuffled = list(given_facts)
     rng.shuffle(shuffled)
@@ -63,7 +63,7 @@ def test_order_does_not_matter(given_facts: list[Fact], rng: random.Random) -> N
 
 
 @given(st.lists(facts, max_size=12))
-def test_twice_is_once(given_facts: list[Fact]) -> None:
+def test_merging_is_idempotent(given_facts: list[Fact]) -> None:
     """Merging is idempotent: what was heard before changes nothing, not even the view's number."""
     store = store_of(given_facts)
     before, sequence = contents(store), store.sequence
@@ -98,7 +98,7 @@ def test_stores_that_exchange_all_are_equal(ours: list[Fact], theirs: list[Fact]
     ),
     st.booleans(),
 )
-def test_sums_are_what_is_there(changes: list[object], is_pruned: bool) -> None:
+def test_incremental_digests_equal_recomputed_ones(changes: list[object], is_pruned: bool) -> None:
     """Digests and sums that are kept up to date change by change equal those computed afresh."""
     store = store_of([])
     for change in changes:

@@ -222,7 +222,7 @@ def test_services_round_trip(facts: ServiceFacts) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_services_from_junk(data: bytes) -> None:
+def test_decoding_junk_as_services_never_raises(data: bytes) -> None:
     """Any bytes give a `MalformedData`, or facts that pack to the same bytes; nothing is raised."""
     unpacked = decode_service_facts(KEY, data)
     if not isinstance(unpacked, MalformedData):
@@ -230,7 +230,7 @@ def test_services_from_junk(data: bytes) -> None:
 
 
 @given(services, st.data())
-def test_services_from_damaged_bytes(facts: ServiceFacts, data: st.DataObject) -> None:
+def test_decoding_damaged_services_never_raises(facts: ServiceFacts, data: st.DataObject) -> None:
     """A flipped bit or a cut end never raises, and never gives two meanings to one fact."""
     packed = encode_service_facts(facts)
     assert isinstance(packed, bytes)
@@ -268,7 +268,9 @@ def test_datagrams_round_trip(
 
 
 @given(senders, pieces)
-def test_a_piece_fits_beside_any_sender(sender: SenderHeader, piece: FactFragment) -> None:
+def test_the_largest_fragment_fits_a_datagram_of_any_sender(
+    sender: SenderHeader, piece: FactFragment
+) -> None:
     """The largest piece of a fact fits a datagram of the longest sender, and comes back."""
     data = encode_datagram(bytes(8), sender, 0, PiggybackOnly(), [encode_fact_fragment(piece)])
     datagram = decode_datagram(data)
@@ -277,13 +279,13 @@ def test_a_piece_fits_beside_any_sender(sender: SenderHeader, piece: FactFragmen
 
 
 @given(st.binary(max_size=DATAGRAM_BYTES_MAX + 10))
-def test_datagrams_from_junk(data: bytes) -> None:
+def test_decoding_junk_as_a_datagram_never_raises(data: bytes) -> None:
     """Any bytes give a datagram or a `MalformedData`; never an exception."""
     assert isinstance(decode_datagram(data), Datagram | MalformedData)
 
 
 @given(senders, messages, st.lists(st.one_of(rumours, pieces), max_size=2), st.data())
-def test_datagrams_from_damaged_bytes(
+def test_decoding_a_damaged_datagram_never_raises(
     sender: SenderHeader, message: Message, news: list[Rumour | FactFragment], data: st.DataObject
 ) -> None:
     """A datagram cut anywhere, with a byte changed, never raises."""
@@ -315,13 +317,13 @@ def test_streamed_messages_round_trip(
 
 
 @given(st.binary(max_size=3_000))
-def test_streamed_messages_from_junk(data: bytes) -> None:
+def test_decoding_junk_as_a_stream_message_never_raises(data: bytes) -> None:
     """Any bytes give a message or a `MalformedData`; never an exception."""
     assert isinstance(decode_stream_message(data), Datagram | MalformedData)
 
 
 @given(u64)
-def test_numbers_have_one_form(value: int) -> None:
+def test_numbers_have_one_canonical_encoding(value: int) -> None:
     """A number comes back from its shortest form, and a padded form is refused."""
     writer = BinaryWriter()
     writer.write_uvarint(value)
@@ -336,7 +338,7 @@ def test_numbers_have_one_form(value: int) -> None:
 
 
 @given(st.one_of(ip4, ip6))
-def test_addresses_have_one_form(host: str) -> None:
+def test_addresses_have_one_canonical_encoding(host: str) -> None:
     """An address comes back as the text that it was, in 5 or 17 bytes."""
     writer = BinaryWriter()
     writer.write_ip_address(host)

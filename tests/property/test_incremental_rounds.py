@@ -158,7 +158,7 @@ def slots_of(actions: Iterable[object]) -> list[tuple[str, SlotKey]]:
 
 @settings(max_examples=25, deadline=None)
 @given(st.lists(EVENTS, max_size=12))
-def test_looking_at_what_changed_finds_all_that_is_to_be_done(
+def test_an_incremental_plan_equals_a_full_plan(
     events: list[tuple[object, ...]],
 ) -> None:
     """After anything that happens, the dirty part's plan is the whole's, round after round.
@@ -217,7 +217,7 @@ TWO_PROJECTS_GO: list[tuple[object, ...]] = [
     st.integers(1, 4),
     st.lists(st.booleans(), min_size=12, max_size=12),
 )
-def test_rounds_of_limited_size_come_to_the_same_end(
+def test_size_limited_rounds_reach_the_same_result(
     events: list[tuple[object, ...]], tasks_max: int, steps_max: int, full: list[bool]
 ) -> None:
     """A part at a time, each within its limits, until all is done that can be, and no longer."""
@@ -311,7 +311,7 @@ def test_a_node_that_changes_has_its_turn_before_a_large_deployment() -> None:
     assert {"y", "z"} <= set(seen)
 
 
-def test_who_waits_for_room_is_looked_at_when_there_may_be_some() -> None:
+def test_a_pending_slot_is_retried_only_when_a_node_changes() -> None:
     """A slot that found no node is not looked at while nothing changes, and is when a node has."""
     world = World()
     dirty, fleet = DirtyProjects(), ClusterViewBuilder()
@@ -363,7 +363,7 @@ def snapshots(draw: st.DrawFn) -> Snapshot:
 
 
 @given(st.lists(snapshots(), max_size=5))
-def test_an_index_that_moved_on_is_one_that_was_made_anew(path: list[Snapshot]) -> None:
+def test_an_updated_index_equals_a_rebuilt_one(path: list[Snapshot]) -> None:
     """Whatever snapshots came before, the index holds what the last one does, and says whose."""
     index = TaskIndex()
     for snapshot in path:

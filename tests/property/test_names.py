@@ -48,7 +48,7 @@ def test_every_text_is_one_id_or_none(text: str) -> None:
 
 
 @given(_NAMES)
-def test_dns_labels_are_labels(name: str) -> None:
+def test_a_derived_dns_label_is_valid_and_stable(name: str) -> None:
     """What stands for a name is empty or a label, and stands for itself."""
     label = dns_label(name)
     assert label == "" or is_label(label)

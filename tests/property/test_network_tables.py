@@ -36,7 +36,7 @@ CHANGES = st.lists(st.tuples(SERVICES, VIEWS, st.booleans(), st.booleans()), min
 
 
 @given(CHANGES)
-def test_changes_lead_where_a_new_table_starts(
+def test_incremental_changes_give_the_same_table_as_a_full_write(
     changes: list[tuple[int, list[EndpointView], bool, bool]],
 ) -> None:
     """Element by element the table comes to hold what one that is written whole would hold."""
@@ -81,7 +81,7 @@ ADDRESSES = st.lists(st.sampled_from("abcdefgh"), unique=True)
 
 
 @given(ADDRESSES, ADDRESSES)
-def test_arranging_moves_little(before: list[str], after: list[str]) -> None:
+def test_remaining_backends_move_only_to_fill_gaps(before: list[str], after: list[str]) -> None:
     """All usable endpoints have one place each; those that stay move only into a hole."""
     found = arrange_backends(tuple(before), after)
     assert sorted(found) == sorted(after)

@@ -236,7 +236,7 @@ clusters = st.tuples(st.integers(0, 5), st.sampled_from([0, 3])).flatmap(
 
 
 @given(cluster=clusters, groups=group_lists())
-def test_every_guarantee_holds(
+def test_placement_keeps_all_invariants_on_random_clusters(
     cluster: tuple[PlacementNode, ...], groups: tuple[TaskGroup, ...]
 ) -> None:
     """Never over-committed, nothing violated, nothing lost, refused only when no node will do."""
@@ -298,7 +298,7 @@ def test_replicas_spread_evenly_over_zones_with_room(
         pids=st.integers(0, 3),
     ),
 )
-def test_a_class_of_nodes_is_other_capacities(
+def test_a_node_class_equals_adjusted_capacities(
     cluster: tuple[PlacementNode, ...],
     groups: tuple[TaskGroup, ...],
     percent: tuple[int, int],
@@ -359,7 +359,7 @@ def cramped(draw: st.DrawFn) -> tuple[tuple[PlacementNode, ...], ServiceSpec]:
 
 
 @given(case=cramped(), waiting=st.integers(1, 4))
-def test_a_smaller_amount_that_is_named_fits_and_is_the_largest_that_does(
+def test_the_suggested_reservation_is_the_largest_that_fits(
     case: tuple[tuple[PlacementNode, ...], ServiceSpec], waiting: int
 ) -> None:
     """Whoever writes it into the file has all tasks placed that were said to fit, and no less."""

@@ -106,7 +106,7 @@ tight = worlds(st.integers(0, 5))
 
 
 @given(world=roomy)
-def test_every_plan_is_safe_and_made_twice_is_the_same(world: World) -> None:
+def test_every_plan_is_safe_and_deterministic(world: World) -> None:
     """Safety holds of the first plan from any state, and purity: nothing but arguments counts."""
     snapshot, observed = world.snapshot(), world.observed()
     ids, again = CountingIds(), CountingIds()
@@ -148,7 +148,7 @@ def test_a_plan_carried_out_leaves_nothing_to_do(world: World) -> None:
 
 
 @given(world=roomy, cuts=st.lists(st.integers(0, 6), max_size=3), data=st.data())
-def test_every_state_comes_to_rest_as_asked(
+def test_every_state_converges_to_the_desired_one(
     world: World, cuts: list[int], data: st.DataObject
 ) -> None:
     """From any state, over commits cut short, every slot ends with its one task and no other."""
@@ -196,7 +196,7 @@ def test_nodes_that_are_to_be_empty_become_empty(
 
 
 @given(world=roomy, cuts=st.lists(st.integers(0, 6), max_size=4), data=st.data())
-def test_a_singleton_is_alone_from_the_first_plan_on(
+def test_a_singleton_never_has_two_tasks(
     world: World, cuts: list[int], data: st.DataObject
 ) -> None:
     """Over drains, isolated nodes and new revisions: a task is made when the last one has ended."""

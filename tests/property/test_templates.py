@@ -40,7 +40,7 @@ def test_a_template_is_filled_in_or_refused(text: str) -> None:
 
 
 @given(templates)
-def test_tasks_that_are_said_to_have_the_same_text_have_it(text: str) -> None:
+def test_tasks_in_one_template_scope_get_the_same_text(text: str) -> None:
     """A volume's data is found again by the name that this promises."""
     other = replace(VALUES, task_id="t2", node_id="n2", node_name="node2")
     if value_scope(text) is ValueScope.TASK:

@@ -54,7 +54,7 @@ def test_any_duration_is_read_back_closely(duration_s: float) -> None:
 
 
 @given(st.lists(_PARTS, min_size=1, max_size=3))
-def test_what_was_read_is_written_and_read_the_same(parts: list[tuple[object, str]]) -> None:
+def test_parsed_quantities_round_trip_through_formatting(parts: list[tuple[object, str]]) -> None:
     """Reading is stable: what a text meant, its written form means."""
     try:
         duration_s = parse_duration("".join(f"{number:f}{unit}" for number, unit in parts))

@@ -390,7 +390,7 @@ def deaths(
 
 
 @pytest.mark.parametrize("is_after", [False, True], ids=["before", "after"])
-def test_a_daemon_may_die_at_any_step(is_after: bool) -> None:
+def test_a_daemon_killed_at_any_step_recovers(is_after: bool) -> None:
     """Whatever was done last, the next daemon ends where the last assignment says."""
     found: list[Death] = []
     for _ in range(ROUNDS_MAX):
@@ -405,7 +405,7 @@ def test_a_daemon_may_die_at_any_step(is_after: bool) -> None:
 
 
 @pytest.mark.parametrize("broken", Broken)
-def test_the_checks_bite(broken: Broken) -> None:
+def test_the_checker_detects_a_faulty_daemon(broken: Broken) -> None:
     """A daemon that does one thing wrong is found out at one of its deaths.
 
     By which check depends on what the next one was doing when it died.

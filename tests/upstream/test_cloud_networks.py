@@ -38,7 +38,7 @@ def run_dray(host: Host, *arguments: str) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
-def test_hosts_with_a_public_default_route(lab_factory: LabFactory) -> None:
+def test_hosts_with_a_public_default_route_join_by_private_address(lab_factory: LabFactory) -> None:
     """`join` takes the address that leads to the manager; `init` points out the private one."""
     lab = lab_factory(2)
     first, second = lab.hosts
@@ -90,7 +90,7 @@ def test_join_fails_without_a_link(lab_factory: LabFactory, cause: str) -> None:
         assert cluster.json(first, "node", "ls")[1]["address"] == second.address
 
 
-def test_regions_of_googles_default_network(lab_factory: LabFactory) -> None:
+def test_nodes_join_across_regions_of_googles_default_network(lab_factory: LabFactory) -> None:
     """A host there has a /32 address and sees no route to other regions, whose nodes can join."""
     lab = lab_factory(2)
     first, second = lab.hosts

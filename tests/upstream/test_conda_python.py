@@ -31,7 +31,7 @@ def python() -> Path:
     return upstream.build_conda_python()
 
 
-def test_it_has_every_platform_function_that_dray_uses(python: Path) -> None:
+def test_conda_python_has_every_platform_function_that_dray_uses(python: Path) -> None:
     """Which ones a Python has depends on the system on which it was built."""
     pattern = re.compile(rf"(?<![\w.`])({'|'.join(PLATFORM_MODULES)})\.(\w+)")
     used = {

@@ -36,7 +36,9 @@ def get_task_ids(api: Served) -> set[str]:
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("release", ["system", "docker-cli-28", "docker-29"])
-async def test_updates_and_rollbacks(release: str, schedulers: Schedulers, tmp_path: Path) -> None:
+async def test_each_docker_cli_updates_and_rolls_back_services(
+    release: str, schedulers: Schedulers, tmp_path: Path
+) -> None:
     """Every command returns, and a spec that was rolled back is not deployed again."""
     cli = "/usr/bin/docker"
     if release != "system":

@@ -43,7 +43,7 @@ def check_failed_tests(cluster, second, third):
 
 
 @pytest.mark.timeout(900)
-def test_changes_under_faults(lab_factory):
+def test_encryption_changes_survive_node_and_port_faults(lab_factory):
     """Failed tests, a node that is off, a removed node, and the way out of blocked ports."""
     lab = lab_factory(3)
     first, second, third = lab.hosts

@@ -297,7 +297,9 @@ def test_space_is_reclaimed_on_all_members(
         wait_until_writable(managers)
 
 
-def test_3_5_26_does_not_repair_every_record(tmp_path: Path, etcd: dict[str, Path]) -> None:
+def test_etcd_3_5_26_does_not_repair_every_member_record(
+    tmp_path: Path, etcd: dict[str, Path]
+) -> None:
     """This is why dray compares the member lists before it starts any release."""
     with machines(tmp_path, 2) as (first, second):
         create_cluster([first, second], etcd["3.5"])

@@ -101,7 +101,7 @@ def test_every_format_is_a_secret_and_an_env_file(sops, suffix):
     assert not [path for path in files if b"hunter" in path.read_bytes()]
 
 
-def test_the_largest_binary_secret(sops):
+def test_the_largest_binary_secret_is_decrypted(sops):
     """It is larger than the pipes, in both directions."""
     plaintext = bytes(range(250)) * 2_000
     sources = SecretSources.for_age_key(sops.key, sops.path)

@@ -77,7 +77,7 @@ def test_all_problems_are_reported_at_once(world):
     assert not any(world.on(number, INSTALLED) for number in (2, 3, 4))
 
 
-def test_sudo_with_a_password_behind_a_jump_host_while_apt_is_locked(world):
+def test_setup_works_with_sudo_password_jump_host_and_locked_apt(world):
     """The first node's firewall admits the new one, and no process shows a token."""
     world.on(2, f"apt-get update; apt-get install -y sudo; echo 'ann:{PASSWORD}' | chpasswd")
     world.on(2, "usermod -aG sudo ann")
@@ -134,7 +134,7 @@ def test_user_data_is_valid_and_joins_a_host(world):
     assert world.list_nodes()["n4"] == "worker"
 
 
-def test_a_worker_behind_nat(world):
+def test_a_worker_behind_nat_is_added_over_ssh(world):
     """Only the managers open ports for it, and to everyone."""
     world.on(4, "dray leave")
     world.on(4, "ufw allow ssh && ufw --force enable")
@@ -163,7 +163,7 @@ def test_another_cluster_is_never_taken_over(world):
     world.on(3, "dray leave --force")
 
 
-def test_firewalld_and_a_promotion(world):
+def test_a_firewalld_host_joins_and_a_worker_is_promoted(world):
     """A host that has left another cluster joins; a worker that is named again is promoted."""
     world.on(3, f"{RESTORE_PYTHON}; apt-get install -y --no-install-recommends firewalld")
     world.on(3, "systemctl start firewalld; firewall-cmd --state")

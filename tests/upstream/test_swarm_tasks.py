@@ -99,7 +99,9 @@ def check_crashes(docker: Docker) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("orchestrator", ["swarm", "dray"])
-def test_jobs_and_crashed_tasks(lab_factory: LabFactory, orchestrator: str) -> None:
+def test_docker_shows_jobs_and_crashed_tasks_as_on_swarm(
+    lab_factory: LabFactory, orchestrator: str
+) -> None:
     """Swarm passes the same checks, so they do not just restate dray's behaviour."""
     lab = lab_factory(2, engine=ENGINE)
     first, second = lab.hosts

@@ -76,7 +76,7 @@ def encrypted_remote(tmp_path, monkeypatch):
     return remote, key
 
 
-async def test_sops_in_the_loaders_process(encrypted_remote):
+async def test_a_sync_decrypts_files_with_the_real_sops(encrypted_remote):
     """For interpolation, a service's environment, and a secret."""
     remote, key = encrypted_remote
     files = compose(

@@ -40,7 +40,7 @@ def list_ready(cluster, host):
 
 
 @pytest.mark.timeout(900)
-def test_a_cluster_without_ipv4(lab_factory):
+def test_an_ipv6_only_cluster_survives_losing_a_manager(lab_factory):
     """Three managers survive the loss of one, which returns, and one leaves."""
     lab = lab_factory(3)
     first, second, third = lab.hosts
@@ -77,7 +77,7 @@ def test_a_cluster_without_ipv4(lab_factory):
 
 
 @pytest.mark.timeout(900)
-def test_workers_outside_the_managers_private_network(lab_factory):
+def test_workers_join_from_outside_the_managers_private_network(lab_factory):
     """One has only IPv6, one is behind NAT; both join through the follower, and lose the leader."""
     lab = lab_factory(5)
     *managers, ipv6_only, home = lab.hosts
@@ -149,7 +149,7 @@ def count_tasks(hosts):
 
 
 @pytest.mark.timeout(900)
-def test_maintenance_behind_nat(lab_factory):
+def test_singletons_and_drains_work_behind_nat(lab_factory):
     """Four workers at two sites: a singleton outlives the loss of its routing, and one drains."""
     lab = lab_factory(5)
     manager, *workers = lab.hosts

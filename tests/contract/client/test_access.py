@@ -81,7 +81,7 @@ async def test_a_manager_gets_the_keys_of_the_store(authority):
             assert b"PRIVATE KEY" not in item.value
 
 
-async def test_a_person_logs_in_once_and_is_removed(authority):
+async def test_a_login_token_works_once_and_removal_ends_access(authority):
     """Their token is good for one login; their certificate counts as long as they are a user."""
     async with (
         cluster(authority=authority) as made,
@@ -107,7 +107,7 @@ async def test_a_person_logs_in_once_and_is_removed(authority):
         assert last.value.code is ErrorCode.FAILED_PRECONDITION
 
 
-async def test_a_deployer_changes_the_projects_of_theirs(authority):
+async def test_a_deployer_changes_only_its_own_projects(authority):
     """The others are refused by name."""
     async with cluster(authority=authority) as made:
         async with made.client(tls=user(authority, "root")) as root:
@@ -122,7 +122,7 @@ async def test_a_deployer_changes_the_projects_of_theirs(authority):
                 await anext(dan.fetch_image("n1", ImageFetch("web:1"), project="bank"))
 
 
-async def test_a_call_that_is_passed_on_keeps_its_caller(authority):
+async def test_a_forwarded_call_keeps_its_caller(authority):
     """The leader believes another scheduler about who asks, and nobody else."""
     async with cluster(2, authority=authority) as made:
         await with_nodes(made, 1)
@@ -144,7 +144,7 @@ def lines_of(logged, name):
     return sorted(each["method"] for each in lines)
 
 
-async def test_a_write_keeps_who_made_it(authority):
+async def test_a_write_records_its_user(authority):
     """The revision and the event name the user, and the log has one line a call."""
     with capture_logs() as logged:
         async with cluster(2, authority=authority) as made:
@@ -225,7 +225,7 @@ STREAMS = {
 }
 
 
-def test_the_table_has_every_call():
+def test_every_rpc_has_a_declared_right():
     """A call that is missing would be for admins alone."""
     assert set(RIGHT_BY_RPC) == set(METHODS_BY_NAME)
 

@@ -202,7 +202,7 @@ async def test_the_doctor_fails_while_a_problem_lasts(monkeypatch):
     assert "problem  shop/web" in out
 
 
-async def test_a_url_stays_secret():
+async def test_an_alert_target_url_stays_secret():
     """In the store, in lists and in errors."""
     async with receiving() as receiver, cluster() as made, made.client() as root:
         assert (await root.set_alert_target(receiver.url)).target.name == "webhook"
@@ -226,7 +226,7 @@ async def test_a_url_stays_secret():
         assert not (await root.list_alert_targets()).targets
 
 
-async def test_log_lines_stay_text():
+async def test_log_lines_cannot_inject_markup_into_alerts():
     """In a mail, and in a chat."""
     problem = Problem("crash-loop", "shop/web", message="it crashes")
     message = build_message([problem], {problem: [HOSTILE]}, "n1")

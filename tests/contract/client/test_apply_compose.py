@@ -77,7 +77,7 @@ async def test_the_rpc_and_up_do_not_replace_each_others_tasks(tmp_path):
         assert (retried.project, retried.services) == ("shop", pulled.services)
 
 
-async def test_it_is_authorized_for_the_name_in_the_files():
+async def test_apply_compose_is_authorized_for_the_project_in_the_files():
     """A dry run on a follower is the case in which other writes are forwarded first."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(2, authority=authority) as made:

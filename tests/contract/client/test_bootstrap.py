@@ -1,4 +1,4 @@
-"""A cluster that is its own authority is made once, whatever goes wrong in between."""
+"""A cluster with its own CA is bootstrapped once, even across failures."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dray.scheduler.store.core.sealing import KEY_BYTES, Sealer
 NOW_S = SystemClock().unix_s()
 
 
-async def test_founding_is_repeated_without_harm(new_store):
+async def test_bootstrap_is_idempotent(new_store):
     """A second try finds the first one's cluster; without its key nobody opens the authority."""
     store, storage = new_store(), CertificateAuthority.new(NOW_S)
     sealer = Sealer(b"k" * KEY_BYTES, secrets.token_bytes)

@@ -46,7 +46,7 @@ def shown_with(made, identity, authority_id):
     made.lead()
 
 
-async def test_nobody_notices_a_new_authority(authority):
+async def test_a_ca_rotation_interrupts_no_calls(authority):
     """Calls on old and new connections go on all the time, at a leader and at another scheduler."""
     async with cluster(2, authority=authority) as made:
         made.limits = PATIENT
@@ -93,7 +93,7 @@ async def test_nobody_notices_a_new_authority(authority):
                 await asyncio.wait(tasks)
 
 
-async def test_the_old_authority_goes_when_no_machine_needs_it(authority):
+async def test_the_old_ca_retires_only_when_no_node_needs_it(authority):
     """Until then it is refused with their names; after it, old certificates are."""
     async with cluster(2, authority=authority) as made:
         made.limits = PATIENT
@@ -127,7 +127,7 @@ async def test_the_old_authority_goes_when_no_machine_needs_it(authority):
                 await client.list_nodes()
 
 
-async def test_tokens_go_on_until_their_authority_ends(authority):
+async def test_tokens_work_until_their_ca_retires(authority):
     """One made before and one made after a replacement let in; the older one ends with its key."""
     async with cluster(authority=authority) as made:
         made.limits = PATIENT
@@ -176,7 +176,7 @@ async def test_people_with_an_old_certificate_are_named(authority):
                     await asyncio.sleep(0.01)
 
 
-async def test_a_scheduler_that_was_away_follows(authority):
+async def test_a_scheduler_that_missed_a_rotation_catches_up(authority):
     """It reads the authorities when it starts, and its first certificate is trusted by all."""
     async with cluster(authority=authority) as made:
         made.limits = PATIENT

@@ -1,4 +1,4 @@
-"""A canary update is shown with its step, and goes on when somebody says so."""
+"""A canary update shows its step, and continues when it is promoted."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ async def test_an_update_is_promoted_and_reverted() -> None:
         assert newest.reverted_from == 1
 
 
-async def test_another_content_is_new_work_whatever_ran_before() -> None:
+async def test_changed_config_content_replaces_tasks_without_being_a_restart() -> None:
     """The variable that comes and goes would make revision 3 look like revision 1."""
     async with cluster() as made, made.client() as client:
         for content, variable in ((b"one", ()), (b"one", (EnvVar("A", "1"),)), (b"two", ())):

@@ -97,7 +97,7 @@ async def test_stopped_services_come_back_with_their_replicas() -> None:
         assert "there is no service shop/nope" in (await run_command(made, "stop", "shop/nope"))[2]
 
 
-async def test_a_stop_says_what_goes_on() -> None:
+async def test_a_stop_reports_services_that_keep_running() -> None:
     """Whoever names it learns it from the status, too; what removes it names the project."""
     job = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
     services = (a_service("web"), a_service("agent", mode=GLOBAL), a_service("load", mode=job))
@@ -117,7 +117,7 @@ async def test_a_stop_says_what_goes_on() -> None:
         assert (status, err) == (ExitCode.CONVERGED, "dray: nothing to stop\n")
 
 
-async def test_a_stop_ends_what_it_names() -> None:
+async def test_a_stop_stops_the_service_but_not_its_one_off_run() -> None:
     """A service is stopped although somebody runs a command of it, which goes on."""
     clock = ServiceExtensions(schedule="@every 60s")
     job = ServiceMode(ServiceModeKind.REPLICATED_JOB, 1)
@@ -145,7 +145,7 @@ async def test_a_stop_ends_what_it_names() -> None:
         assert await ending() == ["dump-run-1", "web-run-1", "web-run-2"]
 
 
-async def test_what_was_off_before_a_stop_stays_off() -> None:
+async def test_a_service_scaled_to_zero_before_a_stop_stays_off() -> None:
     """It was switched off on purpose, and is named."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(a_service("web", replicas=2), a_service("worker")))
@@ -158,7 +158,7 @@ async def test_what_was_off_before_a_stop_stays_off() -> None:
         assert [each.record.spec.mode.replicas for each in found] == [2, 0]
 
 
-async def test_a_service_goes_alone() -> None:
+async def test_removing_one_service_keeps_the_rest_of_the_project() -> None:
     """The rest of its project stays; the command waits until its containers have ended."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -191,7 +191,7 @@ async def test_a_removal_says_what_it_waits_for() -> None:
         assert err.startswith("project shop: 2 containers still stopping\n")
 
 
-async def test_where_ports_are_published(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_port_prints_the_published_address(monkeypatch: pytest.MonkeyPatch) -> None:
     """As `docker compose port` and `docker port` print it."""
     monkeypatch.setattr("dray.cli.commands.port.START_TIMEOUT_S", 0.0)
     ports = (
@@ -214,7 +214,7 @@ async def test_where_ports_are_published(monkeypatch: pytest.MonkeyPatch) -> Non
         assert "published on every node: 8080->80/tcp, [::1]:5353->53/udp" in out
 
 
-async def test_events_of_a_project_of_several_files(
+async def test_events_takes_f_as_a_file_or_as_follow(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With a file `-f` names it, as everywhere, in its place; without one it means --follow."""
@@ -251,7 +251,7 @@ async def test_events_of_a_project_of_several_files(
         assert followed == ["", "shop"]
 
 
-async def test_events_are_followed() -> None:
+async def test_following_prints_only_new_matching_events() -> None:
     """Those of before are no news, and others' neither."""
     old, other, new = (
         Event(number, 60.0, EventKind.SERVICE, EventLevel.INFO, subject, "", "changed")
@@ -272,7 +272,7 @@ async def test_events_are_followed() -> None:
     assert json.loads(out.getvalue())["subject"] == "shop/web.1"
 
 
-async def test_names_for_the_shell(folder: Path) -> None:
+async def test_completion_lists_services_and_nodes(folder: Path) -> None:
     """Services of the file here; without one those of the cluster."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)

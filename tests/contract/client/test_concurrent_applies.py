@@ -38,7 +38,7 @@ async def told_later(client: Client, reply: ApplyProjectResponse) -> tuple[bool,
     return await warn_if_changed_by_others(client, context, "shop", reply.services), err.getvalue()
 
 
-async def test_the_second_is_told_what_it_replaces_and_the_first_that_it_was(
+async def test_both_concurrent_appliers_are_warned(
     new_store: NewStore,
 ) -> None:
     """Both files were read before either was applied."""
@@ -58,7 +58,7 @@ async def test_the_second_is_told_what_it_replaces_and_the_first_that_it_was(
         assert await told_later(client, second) == (False, "")
 
 
-async def test_who_reads_the_file_after_the_last_change_is_told_nothing(
+async def test_sequential_applies_get_no_warning(
     new_store: NewStore,
 ) -> None:
     """That is how files are changed every day. Nor is a restart another file."""
@@ -70,7 +70,7 @@ async def test_who_reads_the_file_after_the_last_change_is_told_nothing(
         assert await told_later(client, reply) == (False, "")
 
 
-async def test_a_project_that_is_gone_is_told(new_store: NewStore) -> None:
+async def test_a_project_removed_during_the_wait_is_reported(new_store: NewStore) -> None:
     """What was applied and converged may be removed before anybody has read so."""
     async with cluster(new_store=new_store) as made, made.client() as client:
         reply = await client.apply_project(a_file("web:1"))

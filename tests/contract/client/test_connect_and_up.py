@@ -96,7 +96,7 @@ async def test_a_failed_update_raises(admin, state, kind):
     assert (raised.type, raised.value.context) == (kind, {"project": "shop", "service": "web"})
 
 
-async def test_other_failures_raise(admin):
+async def test_invalid_input_and_timeouts_raise_their_errors(admin):
     """Only the timeout leaves a project behind."""
     async with connected(admin) as (_, client):
         with pytest.raises(dray.InvalidCompose, match=r"compose.yaml:7:.*none of its keys"):

@@ -1,4 +1,4 @@
-"""Dry runs tell what would happen and change nothing; explanations tell why something does not."""
+"""Dry runs show what would happen and change nothing; explanations say why tasks do not run."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ from tests.support.builders import (
 DRY = Write(dry_run=True)
 
 
-async def test_a_dry_run_tells_nodes_and_changes_nothing() -> None:
+async def test_a_dry_run_lists_target_nodes_and_changes_nothing() -> None:
     """Every task that would be made is told with its node; the store stays as it is."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         await with_nodes(made, 2)
@@ -78,7 +78,7 @@ async def test_a_dry_run_tells_nodes_and_changes_nothing() -> None:
         assert (await made.writer.status()).revision == before
 
 
-async def test_a_dry_run_tells_what_has_no_room() -> None:
+async def test_a_dry_run_reports_tasks_that_do_not_fit() -> None:
     """What does not fit is told with the counts of nodes and the smallest change."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -91,7 +91,7 @@ async def test_a_dry_run_tells_what_has_no_room() -> None:
         assert pending.smallest_change
 
 
-async def test_more_than_a_message_may_list_has_no_room() -> None:
+async def test_a_long_list_of_unplaced_slots_is_truncated_and_counted() -> None:
     """A dry run and an explanation list the first slots, and say how many others there are."""
     async with cluster() as made:
         made.limits = ClientLimits(call_s=60.0, attempt_s=60.0)  # seconds of CPU for each call
@@ -107,7 +107,7 @@ async def test_more_than_a_message_may_list_has_no_room() -> None:
             assert each.summary.endswith(" (1 further slots are not listed)")
 
 
-async def test_what_cannot_leave_a_drained_node_is_told() -> None:
+async def test_tasks_that_cannot_leave_a_drained_node_are_reported() -> None:
     """The only node is drained: its tasks stay, and the service says which, where and why."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -202,7 +202,7 @@ async def test_a_task_whose_successor_starts_elsewhere_does_not_stay() -> None:
         assert not any(await predict_drain_problems(client, "n1"))
 
 
-async def test_a_drain_tells_what_it_would_move() -> None:
+async def test_a_drain_preview_lists_the_tasks_to_move() -> None:
     """The tasks of a node that is to be drained are told before it is done."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -240,7 +240,7 @@ async def explained(client: Client) -> ExplainServiceResponse:
     return await client.explain_service("shop", "web")
 
 
-async def test_what_is_pending_is_explained_node_by_node() -> None:
+async def test_a_pending_task_is_explained_node_by_node() -> None:
     """Each node says with numbers what it lacks; a paused one says so."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -255,7 +255,7 @@ async def test_what_is_pending_is_explained_node_by_node() -> None:
         assert pending.smallest_change
 
 
-async def test_what_restarts_is_explained_with_its_last_words() -> None:
+async def test_a_restarting_task_is_explained_with_its_log_tail() -> None:
     """A task that does not stay up is told with its attempt and its last lines."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -280,7 +280,7 @@ async def test_what_restarts_is_explained_with_its_last_words() -> None:
         assert reply.service.slots[0].state is SlotState.FAILED
 
 
-async def test_last_words_are_read_side_by_side(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_log_tails_are_fetched_concurrently(monkeypatch: pytest.MonkeyPatch) -> None:
     """Ten slow nodes, one after the other, would take longer than anybody waits."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -304,7 +304,7 @@ async def test_last_words_are_read_side_by_side(monkeypatch: pytest.MonkeyPatch)
         assert [len(each.log_lines) for each in (await explained(client)).restarting] == [1, 1]
 
 
-async def test_a_rollout_is_told_with_how_far_it_is() -> None:
+async def test_a_rollout_is_explained_with_its_progress() -> None:
     """The stored verdict and the tasks that are there give its state and its counts."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -346,7 +346,7 @@ async def test_old_revisions_are_dropped_but_those_in_use_stay() -> None:
         assert [each.revision for each in history.revisions] == [9, 8, 7, 6, 5, 4, 1]
 
 
-async def test_a_rebalance_is_planned_and_not_made() -> None:
+async def test_a_rebalance_preview_moves_nothing() -> None:
     """The moves that empty a node are told with their slots; too many are refused."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -366,7 +366,7 @@ async def test_a_rebalance_is_planned_and_not_made() -> None:
             await client.plan_rebalance(RebalanceGoal.EVEN, 0)
 
 
-async def test_moves_are_asked_for_once_and_can_be_stopped() -> None:
+async def test_a_rebalance_request_is_idempotent_and_can_be_stopped() -> None:
     """A repeated call begins nothing new; who has read older settings is refused."""
     async with cluster() as made, made.client() as client:
         assert (await client.get_rebalancing()).settings.mode is RebalanceMode.SUGGEST

@@ -87,7 +87,7 @@ def check(method: str, failure: grpc.aio.AioRpcError | None) -> None:
     [("", 0), ("shop", 1), ("web", -1), ("Ünknown/../name", 2**31 - 1), ("x" * 5_000, -(2**31))],
     ids=["empty", "project", "service", "strange", "long"],
 )
-async def test_no_request_finds_a_bug(text: str, number: int) -> None:
+async def test_malformed_requests_cause_no_internal_error(text: str, number: int) -> None:
     """Every call answers nonsense with an answer or a refusal that says what is wrong."""
     async with cluster() as made:
         await with_nodes(made, 1)
@@ -101,7 +101,7 @@ async def test_no_request_finds_a_bug(text: str, number: int) -> None:
 
 
 @pytest.mark.parametrize("method", STREAMS)
-async def test_a_stream_without_sense_is_refused(method: str) -> None:
+async def test_a_stream_with_an_empty_first_message_is_refused(method: str) -> None:
     """Streams that begin with an empty message end with a refusal that can be read."""
     async with cluster() as made:
         channel = client_channel(made.first.address, None)
@@ -127,7 +127,7 @@ async def test_a_stream_without_sense_is_refused(method: str) -> None:
         check(method, caught.value)
 
 
-async def test_a_store_that_is_away_because_its_disk_is_full() -> None:
+async def test_a_store_outage_names_the_full_disk() -> None:
     """Whoever wants to change something is told where there is no room: etcd itself cannot say."""
     limits = ClientLimits(call_s=1.0, attempt_s=1.0, unreachable_s=0.5)
     async with cluster() as made, Client([made.first.address], limits=limits) as client:

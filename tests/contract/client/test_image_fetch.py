@@ -1,4 +1,4 @@
-"""A node is told to fetch an image, and its user hears how far it is."""
+"""A node pulls an image on request, and the client gets its progress."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_a_node_is_asked_to_fetch_an_image(asked: int) -> None:
             await amounts(client, "n2", ImageFetch(""))
 
 
-async def test_credentials_that_the_project_has_serve_who_has_none() -> None:
+async def test_project_credentials_are_used_if_the_client_has_none() -> None:
     """As they do for its tasks: `dray up` may run where nobody has logged in."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -73,7 +73,7 @@ async def test_credentials_that_the_project_has_serve_who_has_none() -> None:
         assert "a2VwdA" not in repr(relays.opened)
 
 
-async def test_up_stops_before_it_changes_anything(
+async def test_up_with_a_nonexistent_tag_changes_nothing(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A tag that no registry has leaves what runs; one that there is goes its way."""

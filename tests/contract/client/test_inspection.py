@@ -96,7 +96,7 @@ def test_without_a_cluster_commands_say_how_to_get_one(capsys, monkeypatch, comm
     assert "`dray init USER@HOST`" in capsys.readouterr().err
 
 
-async def test_urls_are_shown(tmp_path) -> None:
+async def test_service_urls_are_shown_without_changing_rows(tmp_path) -> None:
     """The rows that scripts read stay as they are."""
     file, url = tmp_path / "compose.yaml", "https://shop.test"
     service = {"image": "web:1", "x-dray": {"ingress": ["shop.test:80/https"]}}
@@ -161,7 +161,7 @@ async def test_the_deployed_config_hides_values() -> None:
         (RolloutState.PAUSED, "web:2", "that update is paused"),
     ],
 )
-async def test_the_deployed_config_after_a_failed_update(
+async def test_the_deployed_config_reflects_a_rolled_back_update(
     state: RolloutState, image: str, note: str
 ) -> None:
     """A revision that was rolled back is the newest one, but not the one that runs."""

@@ -1,4 +1,4 @@
-"""Runs by hand: what is made, refused, repeated and told."""
+"""Manual runs are created, validated, retried and listed."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def test_a_service_is_run_once_more_with_another_command() -> None:
         assert spec.task.container_name == "shell"
 
 
-async def test_what_cannot_be_run_is_refused() -> None:
+async def test_an_invalid_run_is_refused() -> None:
     """Nothing is made of it."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(BACKUP, WEB))
@@ -89,7 +89,7 @@ async def test_what_cannot_be_run_is_refused() -> None:
             await client.stop_run("shop", "web")
 
 
-async def test_jobs_are_told_with_their_runs() -> None:
+async def test_jobs_are_listed_with_their_runs() -> None:
     """Also services that were run by hand, and the output of runs that are over is found."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

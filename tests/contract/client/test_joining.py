@@ -22,7 +22,7 @@ from tests.contract.client.rig import cluster, with_nodes
 from tests.support.builders import CLUSTER_ID, an_id, node_id
 
 
-async def test_a_machine_whose_clock_is_off_is_told() -> None:
+async def test_a_host_with_a_wrong_clock_is_refused_until_it_is_set() -> None:
     """Its certificate and its logs would mislead; it joins with the same token once it is set."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     async with cluster(authority=authority) as made:

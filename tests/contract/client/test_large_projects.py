@@ -75,7 +75,7 @@ async def _lives(new_store: NewStore, count: int, size_bytes: int) -> None:
         assert (await client.list_services("shop")).services == ()
 
 
-async def test_many_tasks_of_many_ports() -> None:
+async def test_many_tasks_with_many_ports_can_be_listed() -> None:
     """Each task says its service's ports: one such service keeps nobody from listing tasks."""
     ports = tuple(
         replace(a_port(number), mode=PublishMode.HOST, app_protocol="x" * 200)
@@ -95,12 +95,12 @@ async def test_many_tasks_of_many_ports() -> None:
         assert watched == list(tasks)
 
 
-async def test_a_project_of_large_environments(new_store: NewStore) -> None:
+async def test_a_project_larger_than_an_etcd_write_is_applied(new_store: NewStore) -> None:
     """Twelve services of 100 KB are more than one write of etcd takes."""
     await _lives(new_store, 12, ENVIRONMENT_BYTES)
 
 
-async def test_a_project_that_no_message_holds(new_store: NewStore) -> None:
+async def test_a_project_larger_than_a_grpc_message_is_applied(new_store: NewStore) -> None:
     """Forty-eight services of 100 KB are more than one message of gRPC takes."""
     await _lives(new_store, 48, ENVIRONMENT_BYTES)
 
@@ -134,7 +134,7 @@ async def test_a_large_project_that_was_stored_before_is_changed_and_removed(
         assert not made.first.mirror.snapshot.services
 
 
-async def test_a_project_of_many_services(new_store: NewStore) -> None:
+async def test_a_project_with_a_hundred_services_is_applied(new_store: NewStore) -> None:
     """A hundred services are more keys than one write of etcd takes."""
     await _lives(new_store, 100, 0)
 
@@ -164,7 +164,7 @@ async def test_a_large_project_is_planned_by_the_leader() -> None:
         assert (await other.list_projects()).projects == ()
 
 
-async def test_news_of_a_large_project_fit_into_messages() -> None:
+async def test_watch_updates_of_a_large_project_fit_into_messages() -> None:
     """With all environments for who wants them, and without them for who does not."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(_project(48, size_bytes=ENVIRONMENT_BYTES))

@@ -33,7 +33,7 @@ PAIR = project_of(
         (["scale db=0", "stop", "start web"], [0, 1]),
     ],
 )
-async def test_stopped_services_come_back(commands, replicas):
+async def test_stopped_services_resume_but_those_scaled_to_zero_do_not(commands, replicas):
     """Those that were scaled to 0 stay off."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(PAIR)

@@ -11,7 +11,7 @@ from tests.contract.client.rig import cluster, with_nodes
 from tests.support.builders import node_id
 
 
-async def test_members_show_what_was_seen_and_what_was_heard() -> None:
+async def test_members_lists_direct_and_gossiped_state() -> None:
     """Life, incarnation, seen, heard, contact, round trip and flaps have a column each."""
     async with cluster() as made:
         await with_nodes(made, 2)
@@ -38,7 +38,7 @@ async def test_members_show_what_was_seen_and_what_was_heard() -> None:
         assert (plain["since_s"], plain["heard_from"]) == (7.0, node_id(1))
 
 
-async def test_a_new_key_is_told() -> None:
+async def test_rotate_key_prints_the_current_and_accepted_keys() -> None:
     """`rotate-key` says with which key gossip seals now, and which ones nodes still accept."""
     async with cluster() as made:
         told = "gossip now encrypts with key 1; nodes still accept 0\n"

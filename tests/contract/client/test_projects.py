@@ -1,4 +1,4 @@
-"""The API keeps what it is told, once, and refuses what it must. Through a real channel."""
+"""The API stores project writes exactly once and refuses invalid ones, over a real channel."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ async def test_a_repeated_call_is_carried_out_once(new_store: NewStore) -> None:
 
 
 @pytest.mark.parametrize("fault", [CommitFault.LOST, CommitFault.UNANSWERED])
-async def test_a_lost_answer_is_repeated_by_the_client(fault: CommitFault) -> None:
+async def test_a_write_with_a_lost_response_is_retried_and_applied_once(fault: CommitFault) -> None:
     """Whether a write was applied or not when its answer was lost, it is applied once."""
     async with cluster() as made, made.client() as client:
         await client.get_cluster_info()
@@ -127,7 +127,7 @@ async def test_a_write_that_expects_another_revision_is_refused(new_store: NewSt
         assert scaled.revision > first.revision
 
 
-async def test_scale_restart_history_diff_and_revert(new_store: NewStore) -> None:
+async def test_scale_restart_and_revert_each_create_a_revision(new_store: NewStore) -> None:
     """Each is a new revision; a revert brings back the content of an older one."""
     async with cluster(new_store=new_store) as made, made.client() as client:
         await client.apply_project(project_of(a_service("web", replicas=1)))
@@ -159,7 +159,7 @@ async def test_scale_restart_history_diff_and_revert(new_store: NewStore) -> Non
         assert older.service.record.spec.mode.replicas == 3
 
 
-async def test_who_restarts_may_choose_the_number() -> None:
+async def test_a_restart_may_set_its_force_counter() -> None:
     """Terraform reads it again, and would change a service that has another one forever."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -243,7 +243,7 @@ async def test_ports_are_chosen_and_never_taken_twice(new_store: NewStore) -> No
             await client.apply_project(project_of(hosted, name="other"))
 
 
-async def test_what_may_be_put_back_keeps_its_configs(new_store: NewStore) -> None:
+async def test_a_rollback_target_keeps_its_configs(new_store: NewStore) -> None:
     """A config under a new name replaces the old one only once nothing runs with that."""
 
     def project(name: str) -> ProjectSpec:
@@ -264,7 +264,7 @@ async def test_what_may_be_put_back_keeps_its_configs(new_store: NewStore) -> No
         assert kept == [["v1"], ["v1", "v2"], ["v2"]]
 
 
-async def test_a_chosen_port_is_no_nodes_own(new_store: NewStore) -> None:
+async def test_an_assigned_port_avoids_host_mode_ports(new_store: NewStore) -> None:
     """What is published on single nodes is not given to another service on all of them."""
     async with cluster(new_store=new_store) as made, made.client() as client:
         host = replace(a_port(80, 30_000), mode=PublishMode.HOST)
@@ -304,7 +304,7 @@ async def test_projects_that_race_share_no_port(new_store: NewStore) -> None:
                 assert f"port {8080 + turn}/tcp" in str(refused)
 
 
-async def test_a_part_of_a_project_is_changed(new_store: NewStore) -> None:
+async def test_a_partial_apply_keeps_unnamed_services(new_store: NewStore) -> None:
     """What is not named stays with its contents, and runs on; what is in use is not removed."""
     secret, config = SecretSpec("pw", "shop_pw", content=b"hush"), ConfigSpec("c", "shop_c")
     container = replace(a_container(), secrets=(FileMount("pw", "/run/secrets/pw"),))
@@ -349,7 +349,7 @@ async def _contents(store: Store) -> AsyncIterator[tuple[str, bytes]]:
         yield item.key, item.value
 
 
-async def test_contents_replace_the_tasks_that_use_them(new_store: NewStore) -> None:
+async def test_a_changed_config_replaces_only_tasks_that_use_it(new_store: NewStore) -> None:
     """A config's new content replaces its users alone; a secret is never in a reply."""
     mount = FileMount("motd", "/etc/motd")
     key = FileMount("key", "/run/secrets/key")
@@ -448,7 +448,7 @@ async def test_a_project_that_contradicts_itself_is_refused(
         assert (await client.list_projects()).projects == ()
 
 
-async def test_unknown_things_are_named_with_what_there_is(new_store: NewStore) -> None:
+async def test_an_unknown_name_is_refused_with_the_existing_names(new_store: NewStore) -> None:
     """A wrong name says which names there are."""
     async with cluster(new_store=new_store) as made, made.client() as client:
         await client.apply_project(project_of(a_service("web")))
@@ -471,7 +471,7 @@ async def test_unknown_things_are_named_with_what_there_is(new_store: NewStore) 
         assert refused.value.code is ErrorCode.NOT_FOUND
 
 
-async def test_writes_that_race_follow_one_another(new_store: NewStore) -> None:
+async def test_concurrent_writes_are_serialized(new_store: NewStore) -> None:
     """Many writers on two schedulers: each write is a revision of its own, none is lost."""
     async with cluster(2, new_store=new_store) as made:
         one, two = made.schedulers
@@ -502,7 +502,7 @@ def _static_project(*services: ServiceSpec, name: str = "shop") -> ProjectSpec:
     return ProjectSpec(name, services, (network,))
 
 
-async def test_an_address_that_a_file_names_has_one_owner(new_store: NewStore) -> None:
+async def test_a_static_address_has_one_owner(new_store: NewStore) -> None:
     """It is refused to others with its owner's name, and nothing of their project is applied.
 
     It stays over revisions, moves within the project, and is free once nobody names it.
@@ -545,7 +545,7 @@ async def test_an_address_that_a_file_names_has_one_owner(new_store: NewStore) -
         (_static("web", "10.5.0.9", replicas=2), "a static address cannot be used with 2 replicas"),
     ],
 )
-async def test_an_address_that_cannot_be_is_refused(service: ServiceSpec, told: str) -> None:
+async def test_an_invalid_static_address_is_refused(service: ServiceSpec, told: str) -> None:
     """Whoever wrote the request: the message names the field and the reason."""
     async with cluster() as made, made.client() as client:
         with pytest.raises(InvalidRequest, match=told) as caught:
@@ -553,7 +553,7 @@ async def test_an_address_that_cannot_be_is_refused(service: ServiceSpec, told: 
         assert "services.web.networks.n.ipv4_address" in str(caught.value)
 
 
-async def test_an_address_of_the_clusters_own_and_a_second_task_are_refused() -> None:
+async def test_a_static_address_cannot_be_in_the_cluster_range_or_scaled() -> None:
     """A file cannot take what dray gives out; who has one address cannot be scaled."""
     async with cluster() as made, made.client() as client:
         network = NetworkSpec("n", "shop_n", ipam_pools=(IpamPool("10.224.0.0/24"),))
@@ -611,7 +611,7 @@ async def test_an_address_is_kept_while_its_service_may_go_back_to_it(new_store:
         }
 
 
-async def test_projects_that_race_for_one_address(new_store: NewStore) -> None:
+async def test_only_one_of_two_racing_projects_gets_a_static_address(new_store: NewStore) -> None:
     """Of two that ask for it on two schedulers one gets it; the other is told whose it is."""
     async with (
         cluster(2, new_store=new_store) as made,
@@ -645,7 +645,7 @@ async def test_projects_that_race_share_no_address(new_store: NewStore) -> None:
                 await second.apply_project(project_of(a_service("web"), name="more"))
 
 
-async def test_templates_are_checked_beside_the_event_loop(
+async def test_templates_are_checked_off_the_event_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Each service that mounts one has it filled in: nodes are answered meanwhile."""

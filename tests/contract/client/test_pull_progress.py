@@ -1,4 +1,4 @@
-"""Users see how far the images are that tasks wait for."""
+"""Users see the progress of the image pulls that tasks wait for."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def pulling(made: Cluster, client: Client, nodes: int, reason: str = "") -
     ],
     ids=["sizes", "some sizes", "no sizes", "another image", "none", "tries again", "goes on"],
 )
-async def test_a_task_says_how_far_its_image_is(
+async def test_a_task_shows_its_pull_progress(
     pulls: list[PullProgress], reason: str, told: str
 ) -> None:
     """What the node fetches for it is the reason; a failure stands until bytes come again."""
@@ -54,7 +54,7 @@ async def test_a_task_says_how_far_its_image_is(
         assert (task.state, task.reason) == (SlotState.STARTING, told)
 
 
-async def test_a_service_says_once_how_far_the_slowest_node_is() -> None:
+async def test_a_service_shows_the_slowest_nodes_pull_progress() -> None:
     """It is ready when the last one is; what does not pass by itself comes first."""
     async with cluster() as made, made.client() as client:
         await pulling(made, client, 3)

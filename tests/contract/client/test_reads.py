@@ -1,4 +1,4 @@
-"""Replies tell what is known from what is not, whichever scheduler is asked."""
+"""Responses distinguish known from unknown state, whichever scheduler is asked."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ async def test_tasks_are_shown_as_they_are_by_any_scheduler() -> None:
         assert states(await client.list_tasks(node="n2")) == [(2, SlotState.RUNNING)]
 
 
-async def test_without_a_leader_what_is_observed_is_unknown() -> None:
+async def test_observed_state_is_unknown_without_a_leader() -> None:
     """What was asked is shown, what runs is unknown, and the reply says so."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         await three_replicas(made, client)
@@ -162,7 +162,7 @@ async def test_without_a_leader_what_is_observed_is_unknown() -> None:
                     await call("n1")
 
 
-async def test_convergence_is_every_slot_well_and_nothing_else() -> None:
+async def test_a_service_converges_when_all_slots_are_current_and_healthy() -> None:
     """A service converges when its slots run the wanted content and their checks succeed."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -190,7 +190,7 @@ async def test_convergence_is_every_slot_well_and_nothing_else() -> None:
         assert not await converged(), "its task is of the old content"
 
 
-async def test_what_has_just_started_has_not_converged() -> None:
+async def test_a_just_started_task_has_not_converged() -> None:
     """A task without a check must have run for the monitoring time: it may end at once again.
 
     A watch tells of the moment, although nothing happens then.
@@ -217,7 +217,7 @@ async def test_what_has_just_started_has_not_converged() -> None:
         assert SystemClock().unix_s() >= now_unix_s + 1.0
 
 
-async def test_what_a_job_did_before_it_was_changed_does_not_count() -> None:
+async def test_the_result_of_a_jobs_earlier_revision_does_not_count() -> None:
     """A verdict is about the revision that ran; a failure for good is told as such."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -249,7 +249,7 @@ async def test_what_a_job_did_before_it_was_changed_does_not_count() -> None:
         assert not (await ended(1, 0))[0], "an older one's task is not this one's"
 
 
-async def test_a_rollout_that_is_watched_has_not_converged() -> None:
+async def test_a_rollout_under_monitoring_has_not_converged() -> None:
     """Until its monitoring is over it may be taken back: everything new runs, and it is not so."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)
@@ -329,7 +329,7 @@ async def test_a_report_gives_the_state_of_its_slot(
         assert states(await client.list_tasks("shop")) == [(1, expected)]
 
 
-async def test_reports_of_a_lost_node_are_old_news() -> None:
+async def test_tasks_of_a_lost_node_are_unknown() -> None:
     """A task whose node cannot be heard is unknown, with the node's condition as the reason."""
     async with cluster() as made, made.client() as client:
         await three_replicas(made, client)
@@ -373,7 +373,7 @@ async def test_a_job_that_ended_is_completed() -> None:
     ],
     ids=["no", "on-failure", "always", "failed", "rejected", "again"],
 )
-async def test_what_ended_and_is_not_restarted_is_done_or_has_failed(
+async def test_an_exited_task_without_restarts_is_completed_or_failed(
     condition: RestartCondition,
     state: AttemptState,
     next_attempt_unix_s: float,
@@ -401,7 +401,7 @@ async def test_what_ended_and_is_not_restarted_is_done_or_has_failed(
         assert (await told())[:2] == (False, 0), "its task is of the old content"
 
 
-async def test_what_has_failed_is_not_given_up_by_a_new_restart_rule() -> None:
+async def test_a_failure_is_not_final_under_a_new_restart_policy() -> None:
     """Whoever adds `restart: always` to what has ended is not told that it has failed for good."""
     spec = a_service("web")
     never = replace(spec, task=replace(spec.task, restart=RestartPolicy(RestartCondition.NONE)))
@@ -503,7 +503,7 @@ async def test_nodes_are_labelled_drained_and_removed() -> None:
             await client.get_node("n1")
 
 
-async def test_a_node_is_shown_with_what_others_find_of_it() -> None:
+async def test_a_node_is_shown_with_evidence_orphans_and_reservations() -> None:
     """Evidence, orphans and the sum of reservations belong to the reply about a node."""
     async with cluster() as made, made.client() as client:
         await three_replicas(made, client)
@@ -519,7 +519,7 @@ async def test_a_node_is_shown_with_what_others_find_of_it() -> None:
         assert made.first.leadership.ended == [(node_id(1), (orphan(50).task_id,))]
 
 
-async def test_status_and_info_say_who_serves() -> None:
+async def test_status_and_info_show_leader_store_and_counts() -> None:
     """The leader, the store, the counts and the last round are told."""
     async with cluster(2) as made, made.client() as client:
         await three_replicas(made, client)
@@ -573,7 +573,7 @@ async def test_another_cluster_is_refused() -> None:
             await client.get_status()
 
 
-async def test_many_tasks_are_counted_now_and_then() -> None:
+async def test_task_counts_of_a_large_cluster_are_cached() -> None:
     """A large cluster's status has every slot, and is not counted again for every question."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 24)  # with 508 addresses each
@@ -590,7 +590,7 @@ async def test_many_tasks_are_counted_now_and_then() -> None:
         }
 
 
-async def test_a_port_that_another_program_has_is_told() -> None:
+async def test_a_port_held_by_another_program_is_reported() -> None:
     """On some nodes: the service is as asked for, with a problem; on all of them it is not."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 2)
@@ -611,7 +611,7 @@ async def test_a_port_that_another_program_has_is_told() -> None:
             assert (service.problems, service.is_converged) == (tuple(problems), number == 1)
 
 
-async def test_what_cannot_be_read_is_named_and_left_as_it_is() -> None:
+async def test_a_damaged_service_is_reported_and_left_unchanged() -> None:
     """A damaged service: status names it, its project refuses writes, another one goes on."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

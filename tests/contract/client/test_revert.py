@@ -156,7 +156,7 @@ async def test_the_last_release_that_served_is_not_pruned() -> None:
 
 
 @pytest.mark.parametrize("how", ["service", "number", "project"])
-async def test_a_revert_does_not_bring_accept_back(how: str) -> None:
+async def test_a_revert_does_not_restore_volume_loss_accept(how: str) -> None:
     """The rest of the revision comes back."""
     async with cluster() as made, made.client() as client:
         await with_nodes(made, 1)

@@ -39,7 +39,7 @@ async def secrets_of(made, sealer):
     return {sealer.unseal(decode_as(item, ContentRecord)).content for item in found}
 
 
-async def test_everything_is_sealed_anew(authority, tmp_path):
+async def test_a_key_rotation_reencrypts_all_secrets(authority, tmp_path):
     """Secrets are stored and read all the time; the old key opens nothing in the end."""
     async with cluster(2, authority=authority) as made, following(made, tmp_path) as files:
         made.lead()

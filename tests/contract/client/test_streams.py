@@ -105,7 +105,7 @@ async def test_logs_of_many_nodes_are_merged_by_time(asked: int) -> None:
             await texts(client, LogQuery("shop", slots=(1,)))
 
 
-async def test_logs_of_what_is_nowhere_say_so() -> None:
+async def test_logs_of_a_service_on_no_node_give_a_notice() -> None:
     """No lines without a word would look like a quiet service."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -409,7 +409,7 @@ async def test_archives_are_copied_both_ways(asked: int) -> None:
             _ = [piece async for piece in client.copy_from_task(options)]
 
 
-async def test_services_begin_anew_only_without_the_volume_that_they_use() -> None:
+async def test_only_removing_the_current_copy_unpins_a_volume() -> None:
     """An old copy that is removed after a move says nothing of the one in use."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -452,7 +452,7 @@ async def test_a_removal_is_recorded_although_the_planner_writes_the_pin(monkeyp
         assert (await made.writer.get(stored)).item is None
 
 
-async def test_the_last_hour_comes_from_the_node_that_is_named() -> None:
+async def test_usage_history_comes_from_the_named_node() -> None:
     """One of an older version says that it has none."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         relays = await two_running(made, client)
@@ -515,7 +515,7 @@ async def test_an_image_is_copied_from_another_node(asked: int) -> None:
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])
-async def test_who_has_enough_of_an_archive_is_sent_no_more(asked: int) -> None:
+async def test_an_upload_stops_as_soon_as_the_node_refuses_it(asked: int) -> None:
     """Why a node does not take it is told at once, however much there is."""
     sent = 0
 
@@ -567,7 +567,7 @@ async def until_complete(replies: AsyncIterator[WatchResponse]) -> list[WatchRes
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])
-async def test_a_watch_shows_what_is_and_every_change(asked: int) -> None:
+async def test_a_watch_sends_current_state_then_every_change(asked: int) -> None:
     """All objects come first, then each that changes, then the end of one that goes."""
     async with cluster(2) as made, made.client(made.schedulers[asked]) as client:
         await two_running(made, client)
@@ -621,7 +621,7 @@ async def test_a_watch_begun_without_a_leader_goes_on_with_one_elsewhere() -> No
             assert again[-1].header.is_observed
 
 
-async def test_a_patient_watch_waits_for_a_cluster_that_is_away(
+async def test_a_watch_can_wait_for_an_unreachable_cluster(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """`dray up` says after its own timeout that what was applied goes on."""
@@ -637,7 +637,7 @@ async def test_a_patient_watch_waits_for_a_cluster_that_is_away(
                 await until_complete(patient)
 
 
-async def test_the_synchronous_client_does_the_same() -> None:
+async def test_the_synchronous_client_supports_calls_and_streams() -> None:
     """Calls, lists, streams and commands work without an event loop of one's own."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -660,7 +660,7 @@ async def test_the_synchronous_client_does_the_same() -> None:
 
 
 @pytest.mark.parametrize("asked", [0, 1], ids=["leader", "other"])
-async def test_a_connection_is_carried_both_ways(asked: int) -> None:
+async def test_a_forwarded_connection_carries_data_both_ways(asked: int) -> None:
     """To the node that runs the slot; the end of what the user sends is no end of the answer."""
 
     async def request() -> AsyncIterator[bytes]:

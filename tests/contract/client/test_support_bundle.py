@@ -42,7 +42,7 @@ async def collect(made, path):
 
 
 @pytest.mark.parametrize("second", [LOGS, b"junk", None], ids=["well", "malformed", "down"])
-async def test_one_node_does_not_stop_the_others(tmp_path, second):
+async def test_one_failing_node_does_not_stop_log_collection(tmp_path, second):
     """Only a complete file is a success."""
     async with cluster() as made, made.client() as client:
         await made.write(events(EVENT))

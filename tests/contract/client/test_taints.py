@@ -93,7 +93,7 @@ async def test_evictions_are_listed_first(
 
 
 @pytest.mark.parametrize(("answer", "expected"), [("\n", []), ("y\n", ["gpu:NoExecute"])])
-async def test_a_terminal_is_asked(
+async def test_evictions_need_confirmation_on_a_terminal(
     monkeypatch: pytest.MonkeyPatch, answer: str, expected: list[str]
 ) -> None:
     """The default is no."""

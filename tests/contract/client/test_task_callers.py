@@ -1,4 +1,4 @@
-"""A task that has mounted Docker's socket calls in the name of who applied it, through its node."""
+"""A task with Docker's socket calls through its node, as the user who deployed it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.contract.client.task_callers import MOUNTS, TASKS, applied, service
 from tests.support.builders import a_service, a_slot, a_task, task_id
 
 
-async def test_a_task_may_do_what_its_person_may() -> None:
+async def test_a_task_has_the_rights_of_its_deploying_user() -> None:
     """In the projects of theirs, until they are removed; also through another scheduler."""
     async with (
         applied() as (made, root, node),
@@ -40,7 +40,7 @@ async def test_a_task_may_do_what_its_person_may() -> None:
             await client.list_nodes()
 
 
-async def test_read_only_is_for_questions() -> None:
+async def test_a_read_only_socket_allows_only_reads() -> None:
     """The scheduler holds the machine to what the file says."""
     async with (
         applied() as (made, _, node),
@@ -51,7 +51,7 @@ async def test_read_only_is_for_questions() -> None:
             await client.scale_services("shop", {"none": 2})
 
 
-async def test_tasks_of_nobody_may_look() -> None:
+async def test_a_task_without_a_known_user_may_only_read() -> None:
     """Who applied their service was not kept, or the cluster had no users then."""
     async with applied() as (made, _, node), made.client(tls=node, for_task=TASKS["all"]) as client:
         key = ServiceKey("shop", "all")
@@ -82,7 +82,7 @@ async def test_a_machine_gains_nothing_that_outlasts_its_task() -> None:
                     await call
 
 
-async def test_other_tasks_give_no_access() -> None:
+async def test_unknown_foreign_and_socketless_tasks_give_no_access() -> None:
     """One without the socket, one of another machine, or none at all."""
     async with applied() as (made, _, node):
         for task in (TASKS["none"], task_id(9)):

@@ -1,4 +1,4 @@
-"""The screen for the whole cluster bears the loss of a leader, and obeys roles."""
+"""The TUI survives the loss of a leader, and obeys roles."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_without_a_leader_the_last_states_stay_on_the_screen() -> None:
             await asyncio.wait([news])
 
 
-async def test_who_may_only_look_is_told_so_instead_of_asked() -> None:
+async def test_a_viewer_gets_a_refusal_instead_of_a_prompt() -> None:
     """The cluster says it of every change, before anybody has answered a question."""
     authority = CertificateAuthority.new(SystemClock().unix_s())
     volume, web = StoredVolume("data"), ServiceKey("shop", "web")

@@ -57,7 +57,7 @@ async def test_a_leader_that_does_not_answer_is_not_waited_for() -> None:
         assert [task.state for task in reply.tasks] == [SlotState.UNKNOWN]
 
 
-async def test_a_leader_that_hangs_costs_a_new_client_no_answer() -> None:
+async def test_a_hanging_leader_does_not_fail_a_new_clients_call() -> None:
     """The scheduler that is asked waits for the leader: longer than an address may be silent."""
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         address = HostPort("127.0.0.1", hanging.getsockname()[1])
@@ -69,7 +69,7 @@ async def test_a_leader_that_hangs_costs_a_new_client_no_answer() -> None:
                 assert not (await client.list_projects()).header.is_observed
 
 
-async def test_what_the_only_scheduler_says_is_not_taken_for_silence() -> None:
+async def test_an_error_of_the_only_scheduler_is_not_taken_for_a_timeout() -> None:
     """It is there, and has a reason."""
     async with cluster(1) as made:
         limits = ClientLimits(call_s=0.5, attempt_s=0.5, unreachable_s=0.2)

@@ -37,7 +37,7 @@ def _eve(tmp_path):
     return Person(tmp_path / "eve")
 
 
-async def test_from_a_new_user_to_their_end(authority, admin, eve):
+async def test_a_user_is_added_logs_in_and_is_removed(authority, admin, eve):
     """An admin adds eve; she logs in with what that printed, works, and is removed."""
     async with administered(authority, admin) as made:
         address = made.first.address
@@ -64,7 +64,7 @@ async def test_from_a_new_user_to_their_end(authority, admin, eve):
         assert "dray cluster recover-admin" in err
 
 
-async def test_a_tenant_s_limits_are_given_changed_and_taken_away(authority, admin):
+async def test_a_tenants_limits_are_set_changed_and_removed(authority, admin):
     """Each by itself; another role has none."""
     async with administered(authority, admin):
         limits = (
@@ -150,7 +150,7 @@ async def test_a_token_goes_through_a_pipe(authority, admin, eve):
         assert (status, "expired" in err, err.count("\n")) == (1, True, 1)
 
 
-async def test_tokens_for_machines(authority, admin, eve):
+async def test_node_tokens_admit_no_user_and_can_be_revoked(authority, admin, eve):
     """They let no person in, and end when they are removed."""
     async with administered(authority, admin) as made:
         text = (await admin.does("token", "create", "--manager")).strip()
@@ -162,7 +162,7 @@ async def test_tokens_for_machines(authority, admin, eve):
         assert json.loads(await admin.does("token", "ls", "--format", "json")) == []
 
 
-async def test_a_certificate_near_its_end_is_renewed(authority, admin):
+async def test_a_certificate_near_expiry_is_renewed(authority, admin):
     """Beside a command that does not wait for it; with what has changed about the user."""
     async with administered(authority, admin):
         await admin.change(cert_expires_unix_s=NOW_S + DAY_S, role="viewer")
@@ -197,7 +197,7 @@ async def refused(person, address, token):
     return err
 
 
-async def test_what_is_wrong_with_a_login_is_said(authority, eve):
+async def test_a_failed_login_names_its_cause(authority, eve):
     """A token that is damaged, unknown, or of another cluster; nobody there, or no TLS."""
     token = Token.new(authority.key.public_key()).text
     async with cluster(authority=authority) as made:
@@ -231,7 +231,7 @@ def _other_servers(authority, tmp_path):
     )
 
 
-async def test_servers_that_are_none_of_the_cluster(authority, eve, other_servers):
+async def test_a_login_at_a_foreign_server_is_refused_with_the_cause(authority, eve, other_servers):
     """One with TLS of its own, one that hangs up, and one whose certificate begins in 40 days."""
     token = Token.new(authority.key.public_key()).text
 
@@ -248,7 +248,7 @@ async def test_servers_that_are_none_of_the_cluster(authority, eve, other_server
             assert said in await refused(eve, f"{host}:{port}", token)
 
 
-async def test_an_access_that_is_over(authority, admin):
+async def test_expired_or_obsolete_access_suggests_a_new_login(authority, admin):
     """Its certificate has ended, or the cluster was recreated: a login mends both."""
     async with administered(authority, admin) as made:
         await admin.change(cert_expires_unix_s=NOW_S - 1.0)

@@ -37,7 +37,7 @@ async def test_the_wait_is_bounded(monkeypatch):
         ]
 
 
-async def test_only_what_needs_no_user_is_awaited():
+async def test_only_automatic_transitions_are_awaited():
     """A start, an update or a restart is; a blocked service or a failed update is not."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(a_service("web", replicas=1)))
@@ -56,7 +56,7 @@ async def test_only_what_needs_no_user_is_awaited():
     assert has_exited(replace(crashed, failed=1))
 
 
-async def test_one_offs_are_told_from_services():
+async def test_one_off_runs_are_distinguished_from_services():
     """A service may have the name of a run, and a run may have ended."""
     async with cluster() as made, made.client() as client:
         await client.apply_project(project_of(a_service("web"), a_service("dry-run-1")))

@@ -32,7 +32,7 @@ def _files(kind: str, folder: Path, text: str) -> tuple[FileSystem, str]:
 
 
 @pytest.mark.parametrize("kind", ["disk", "memory"])
-def test_a_project_is_taken(kind: str, tmp_path: Path) -> None:
+def test_both_file_systems_load_the_same_project(kind: str, tmp_path: Path) -> None:
     """Both file systems give the same project, and its config is plain data."""
     files, path = _files(kind, tmp_path, _TEXT)
     result = load(LoadRequest((path,)), files)
@@ -61,20 +61,20 @@ def test_a_wrong_file_is_refused(kind: str, tmp_path: Path) -> None:
     )
 
 
-def test_a_folder_in_place_of_a_file(tmp_path: Path) -> None:
+def test_a_directory_in_place_of_a_file_is_rejected(tmp_path: Path) -> None:
     """What the file system refuses to read is told, not raised."""
     result = load(LoadRequest((str(tmp_path),)), DiskFiles())
     assert isinstance(result, Rejected)
     assert "is not a file" in result.problems[0].message
 
 
-def test_no_file() -> None:
+def test_a_request_without_a_file_is_rejected() -> None:
     """A request without a file is refused."""
     result = load(LoadRequest(()), MemoryFiles({}))
     assert result == Rejected((Problem(None, "", "no Compose file was given", "pass one with -f"),))
 
 
-def test_a_file_system_that_fails() -> None:
+def test_a_file_system_failure_becomes_a_problem() -> None:
     """Its failure is a problem with its message and hint."""
 
     class Broken:

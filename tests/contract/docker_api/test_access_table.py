@@ -74,7 +74,7 @@ def test_the_table_has_every_route() -> None:
 
 
 @pytest.mark.parametrize("caller", CALLERS)
-async def test_routes_before_and_after_revocation(
+async def test_routes_follow_the_access_table_until_the_user_is_removed(
     caller: str,
     listener: socket.socket,
     engine: EngineDouble,
@@ -108,7 +108,7 @@ async def test_routes_before_and_after_revocation(
     ],
     ids=["removed", "loses the project", "becomes a tenant"],
 )
-async def test_streams_end_within_five_seconds(
+async def test_a_removed_users_streams_end_within_five_seconds(
     caller: str,
     afterwards: User | None,
     listener: socket.socket,

@@ -50,7 +50,7 @@ def a_line(number: int, unix_ns: int, text: str, stream: LogStream) -> LogLines:
     return LogLines((line,))
 
 
-async def test_logs_of_a_service(
+async def test_service_logs_merge_all_nodes_in_time_order(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """Lines of all nodes come in time order, each with its task, apart by where it was written."""
@@ -88,7 +88,7 @@ async def test_following_ends_with_its_reader(
             await process.wait()
 
 
-async def test_events_of_both(
+async def test_events_include_the_clusters_and_the_engines(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """Events of the cluster come beside the engine's; Ctrl-C ends the engine's stream, too."""
@@ -106,7 +106,7 @@ async def test_events_of_both(
                 await asyncio.sleep(0.01)
 
 
-async def test_without_a_leader_nobody_is_told_that_nothing_runs(
+async def test_without_a_leader_a_task_list_waits_for_the_next_one(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """Who balances by the list of tasks waits for the next leader instead of dropping them all."""
@@ -134,7 +134,7 @@ class LaterClock(SystemClock):
         return super().monotonic_s() + self.ahead_s
 
 
-async def test_certificates_are_read_anew_now_and_then() -> None:
+async def test_certificates_are_reloaded_periodically() -> None:
     """A server that runs for months connects again, and ends no call for that."""
     clock = LaterClock()
     async with cluster() as made:

@@ -14,7 +14,7 @@ from tests.support.builders import a_slot, a_task
 from tests.support.fakes.recording_engine import EngineDouble
 
 
-async def test_subnets_and_members(
+async def test_a_network_lists_its_tasks_and_refuses_or_ignores_a_subnet(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """A subnet is refused without a stack; in a stack, its services get a warning."""

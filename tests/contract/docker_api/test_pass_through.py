@@ -1,4 +1,4 @@
-"""What is this machine's goes to its engine and back byte for byte."""
+"""Local calls are proxied to the engine byte for byte."""
 
 from __future__ import annotations
 
@@ -57,7 +57,9 @@ async def test_a_request_arrives_as_it_was_sent(
     assert through == direct
 
 
-async def test_one_connection_serves_both(listener: socket.socket, engine: EngineDouble) -> None:
+async def test_one_connection_serves_engine_and_cluster_requests(
+    listener: socket.socket, engine: EngineDouble
+) -> None:
     """Docker's programs keep a connection for all their requests, also those sent ahead."""
     lines = [
         b"GET /containers/json HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -107,7 +109,9 @@ async def test_a_hijacked_connection_goes_both_ways(
     assert first.startswith(b"HTTP/1.1 101" if headers else b"HTTP/1.1 200")
 
 
-async def test_long_bodies_are_not_kept(listener: socket.socket, engine: EngineDouble) -> None:
+async def test_large_request_bodies_are_not_buffered(
+    listener: socket.socket, engine: EngineDouble
+) -> None:
     """While the engine does not read, the client cannot send more than a few pieces."""
     engine.reads.clear()
     head = b"POST /images/load HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
@@ -228,7 +232,7 @@ async def test_a_refusal_reaches_a_client_that_still_sends(
         assert b"this socket is read-only" in await asyncio.to_thread(sent_late, path)
 
 
-async def test_what_is_no_http_is_refused(listener: socket.socket, engine: EngineDouble) -> None:
+async def test_non_http_input_is_refused(listener: socket.socket, engine: EngineDouble) -> None:
     """A client that speaks TLS, or nonsense, gets an answer and the end."""
     async with serving(listener, engine) as path:
         assert (await exchange(path, b"\x16\x03\x01 hello\r\n\r\n")).startswith(b"HTTP/1.1 400 ")
@@ -252,7 +256,7 @@ async def test_without_an_engine_its_calls_say_so(
         writer.close()
 
 
-def test_the_socket_is_its_owners_alone(tmp_path: Path) -> None:
+def test_the_socket_is_private_and_replaces_only_a_stale_one(tmp_path: Path) -> None:
     """One left over by a killed server is replaced, one in use is not, nor a file."""
     path = tmp_path / "docker.sock"
     with socket.socket(socket.AF_UNIX) as killed:
@@ -270,7 +274,7 @@ def test_the_socket_is_its_owners_alone(tmp_path: Path) -> None:
     assert path.read_text() == "mine"
 
 
-async def test_without_the_cluster_this_machine_is_served(
+async def test_local_calls_work_without_the_cluster(
     listener: socket.socket, engine: EngineDouble
 ) -> None:
     """`docker compose` looks at networks before it starts anything; `/info` says what is wrong."""

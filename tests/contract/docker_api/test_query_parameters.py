@@ -36,7 +36,9 @@ async def test_only_rollback_previous_rolls_back(
             assert (status, image) == (expected_status, expected), query
 
 
-async def test_values_of_reads(listener: socket.socket, engine: EngineDouble) -> None:
+async def test_read_parameters_are_parsed_and_invalid_values_refused(
+    listener: socket.socket, engine: EngineDouble
+) -> None:
     """An invalid value is refused, not answered with an empty list."""
     async with cluster() as made, serving(listener, engine, [made.first.address]) as path:
         await with_nodes(made, 1)

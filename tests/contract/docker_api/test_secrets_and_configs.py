@@ -26,7 +26,7 @@ secrets:
 """
 
 
-async def test_a_stack_with_a_template_and_a_changed_secret(
+async def test_a_changed_stack_secret_replaces_only_tasks_that_mount_it(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """The template is accepted, and a new secret replaces only the tasks that mount it."""
@@ -49,7 +49,7 @@ async def test_a_stack_with_a_template_and_a_changed_secret(
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs"])
-async def test_without_a_stack_only_labels_change(
+async def test_an_update_of_a_standalone_secret_or_config_changes_only_labels(
     kind: str, listener: socket.socket, engine: EngineDouble
 ) -> None:
     """As in Swarm, the data may be left out or repeated."""

@@ -11,7 +11,7 @@ from tests.support.builders import a_service
 OPTIONS = ("--detach", "--no-resolve-image")
 
 
-async def test_only_a_service_that_it_created_restarts_at_once(listener, engine, tmp_path):
+async def test_only_docker_api_services_restart_unhealthy_tasks_at_once(listener, engine, tmp_path):
     """An update changes the setting of neither kind of service."""
     async with cluster() as made, serving(listener, engine, [made.first.address]) as path:
         async with made.client() as client:

@@ -1,4 +1,4 @@
-"""`docker service update` does all that it is told, and `docker events` needs no engine here."""
+"""`docker service update` applies every flag, and `docker events` needs no local engine."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ from tests.support.builders import a_service
 from tests.support.fakes.recording_engine import EngineDouble
 
 
-async def test_replicas_and_force_at_once(
+async def test_one_update_applies_both_replicas_and_force(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """Scaling alone replaces nothing."""
@@ -113,7 +113,7 @@ async def test_a_job_keeps_its_schedule_and_its_run_can_be_removed(
         assert run.dray.run.stopped
 
 
-async def test_a_change_that_comes_first_is_not_undone(
+async def test_an_update_does_not_undo_a_concurrent_change(
     listener: socket.socket, engine: EngineDouble, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Somebody else scales the service after an update has read it."""
@@ -146,7 +146,7 @@ async def test_a_change_that_comes_first_is_not_undone(
         assert b"out of sequence" in body
 
 
-async def test_events_of_the_cluster_without_an_engine(
+async def test_cluster_events_stream_without_an_engine(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path
 ) -> None:
     """The stream goes on until its reader ends it."""
@@ -167,7 +167,7 @@ async def test_events_of_the_cluster_without_an_engine(
 _OF_ANOTHER = (EventKind.SERVICE, EventLevel.INFO, "shop/api", "", "service created")
 
 
-def test_a_service_has_one_id() -> None:
+def test_the_service_id_placeholder_equals_the_api_id() -> None:
     """What a container finds in `{{.Service.ID}}` is what the API calls its service."""
     text = expand_placeholders(
         "{{.Service.ID}}", PlaceholderValues("shop", "web", slot=1).root_value

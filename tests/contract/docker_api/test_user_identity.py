@@ -1,4 +1,4 @@
-"""Whoever uses the socket is for the cluster the person who serves it."""
+"""Callers of the socket act as the user who serves it."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def cluster_with(
 @pytest.mark.parametrize(
     "user", [User("ann", Role.ADMIN), User("eve", Role.VIEWER)], ids=["admin", "viewer"]
 )
-async def test_roles_hold_and_changes_have_a_name(
+async def test_the_socket_enforces_roles_and_records_the_user(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path, user: User
 ) -> None:
     """A viewer's socket shows everything and changes nothing."""
@@ -74,7 +74,7 @@ async def test_roles_hold_and_changes_have_a_name(
     ],
     ids=["deployer", "of another project", "viewer"],
 )
-async def test_the_data_of_a_config_is_for_who_may_deploy_its_project(
+async def test_config_data_is_visible_only_to_its_projects_deployers(
     listener: socket.socket, engine: EngineDouble, tmp_path: Path, user: User, data: str | None
 ) -> None:
     """Terraform replaces a config whose data it cannot read. No secret is a config."""

@@ -43,7 +43,7 @@ def slots(view: FactView, service: ServiceKey = WEB) -> list[int]:
     return [found.endpoint.slot.slot for found in view.endpoints(service)]
 
 
-def test_empty() -> None:
+def test_the_first_view_is_empty() -> None:
     """The first view knows nobody and nothing, and says so without raising."""
     view = make([])[0]
     assert list(view.members()) == []
@@ -55,7 +55,7 @@ def test_empty() -> None:
     assert view.changed_since(view.sequence) == frozenset()
 
 
-def test_members_by_id_with_the_dead() -> None:
+def test_members_are_listed_by_id_including_dead_ones() -> None:
     """Every member is listed by node id, dead and left ones included, and found by its id."""
     given = [
         member("a"),
@@ -68,7 +68,7 @@ def test_members_by_id_with_the_dead() -> None:
     assert view.member(node_id("b")) == given[1]
 
 
-def test_endpoints_by_slot_and_node() -> None:
+def test_endpoints_are_ordered_by_slot_and_node() -> None:
     """Endpoints of all nodes come by (slot, node id) with the state of their member."""
     view = make(
         [
@@ -88,7 +88,7 @@ def test_endpoints_by_slot_and_node() -> None:
     assert found[3].endpoint == endpoint(3)
 
 
-def test_services_in_order_while_they_are_published() -> None:
+def test_services_are_listed_in_order_while_published() -> None:
     """A service is listed as long as any node publishes it."""
     views = make(
         [
@@ -147,7 +147,7 @@ def test_facts_are_read_until_deleted() -> None:
     assert views[3].fact(key) is None
 
 
-def test_a_new_life_deletes_older_facts() -> None:
+def test_a_restart_deletes_facts_of_the_earlier_boot() -> None:
     """Facts of an older life are gone with the first word of a newer one: member or fact."""
     before: list[Member | Fact] = [member("a"), service_fact("a", 1)]
     by_member = make([*before, member("a", life=2)])[-1]
@@ -163,7 +163,7 @@ def test_unreadable_endpoints_are_none() -> None:
     assert view.endpoints(WEB) == ()
 
 
-def test_numbers_grow() -> None:
+def test_view_sequence_numbers_increase() -> None:
     """A newer view has a higher number; a change that changes nothing may keep it."""
     views = make([member("a"), service_fact("a", 1), service_fact("a", 1), service_fact("a", 2)])
     numbers = [view.sequence for view in views]
@@ -182,7 +182,7 @@ def test_a_view_never_changes() -> None:
     assert {found.member_state for found in views[4].endpoints(WEB)} == {MemberState.DEAD}
 
 
-def test_changed_since_names_what_to_read_again() -> None:
+def test_changed_since_lists_exactly_the_changed_services() -> None:
     """Between two views exactly the services whose endpoints or their members changed are named."""
     views = make(
         [
@@ -202,7 +202,7 @@ def test_changed_since_names_what_to_read_again() -> None:
     assert last.changed_since(last.sequence) == frozenset()
 
 
-def test_growth_is_told_from_every_other_change() -> None:
+def test_added_endpoints_are_distinguished_from_other_changes() -> None:
     """More endpoints of a service with ready ones only add; whatever else happens does not."""
     views = make(
         [
@@ -228,7 +228,7 @@ def test_growth_is_told_from_every_other_change() -> None:
     assert not views[-1].only_adds_since(views[-1].sequence + 1)
 
 
-def test_what_is_not_ready_may_change_while_something_is() -> None:
+def test_the_first_ready_endpoint_is_not_a_mere_addition() -> None:
     """One that becomes ready only adds if there was a ready one; the first one does not."""
 
     def of_health(health: Health, version: int) -> Fact:
@@ -248,14 +248,14 @@ def test_what_is_not_ready_may_change_while_something_is() -> None:
     assert not back[-1].only_adds_since(back[-2].sequence)
 
 
-def test_what_replaces_the_endpoints_of_a_dead_node_is_no_growth() -> None:
+def test_replacing_a_dead_nodes_endpoints_is_not_a_mere_addition() -> None:
     """Names and tables lead to the dead until they hear of it, so they hear of it at once."""
     dead = member("a", MemberState.DEAD)
     views = make([member("a"), member("b"), service_fact("a", 1), dead, service_fact("b", 1)])
     assert not views[-1].only_adds_since(views[-2].sequence)
 
 
-def test_a_daemon_that_is_down_is_told_from_a_dead_node() -> None:
+def test_a_stopped_daemon_is_distinguished_from_a_dead_node() -> None:
     """What the kernel of a dead member says decides: own findings before what others said.
 
     A change of it is a change of the services on that node.
@@ -299,7 +299,7 @@ def test_many_changes_of_one_service_name_only_that_one() -> None:
     assert views[-1].changed_since(views[1].sequence) == frozenset({WEB, API})
 
 
-def test_an_unknown_future_view_is_too_old_to_tell() -> None:
+def test_changes_since_an_unknown_view_are_unknown() -> None:
     """A number that this node has not given out (it restarted) gets None."""
     view = make([member("a")])[-1]
     assert view.changed_since(view.sequence + 1) is None

@@ -77,7 +77,7 @@ def datagrams_of(cluster: GossipCluster) -> list[bytes]:
     return cluster.world.recorded
 
 
-def test_same_events_same_effects() -> None:
+def test_the_same_events_and_seed_give_the_same_effects() -> None:
     """A core is a function of its events and its seed: two worlds of one seed are one."""
     traces = []
     for seed in (7, 7, 8):
@@ -94,7 +94,7 @@ def test_a_core_draws_from_its_own_generator_only() -> None:
     assert random.getstate() == before
 
 
-def test_old_generations_are_ignored() -> None:
+def test_superseded_timers_are_ignored() -> None:
     """A timer that fires with another generation than the newest of its key does nothing."""
     core = new_core()
     armed: dict[TimerKey, ArmTimer] = {}
@@ -190,7 +190,7 @@ def test_no_datagram_is_too_large() -> None:
 
 
 @given(st.binary(max_size=2_000))
-def test_junk_is_dropped(data: bytes) -> None:
+def test_junk_datagrams_are_dropped(data: bytes) -> None:
     """Bytes that nobody sent change nothing, cause nothing and raise nothing."""
     core = new_core()
     core.start(0.0)
@@ -229,7 +229,7 @@ def _check_sends(effects: list[Effect]) -> None:
         assert not isinstance(effect, SendDatagram) or len(effect.data) <= DATAGRAM_BYTES_MAX
 
 
-def test_what_it_did_not_ask_for_is_ignored() -> None:
+def test_unsolicited_responses_are_ignored() -> None:
     """An answer on a stream, or of a kernel, that nobody waits for does nothing."""
     core = new_core()
     core.start(0.0)
@@ -252,7 +252,7 @@ def test_join_is_repeated_until_answered() -> None:
     )
 
 
-def test_the_dead_are_found_and_come_back() -> None:
+def test_a_crashed_node_is_dead_until_it_restarts() -> None:
     """A node that crashes is dead to all, and alive again, in its new life, after a restart."""
     cluster = whole_cluster()
     cluster.world.crash(cluster.host("c"))
@@ -269,7 +269,7 @@ def test_the_dead_are_found_and_come_back() -> None:
     assert found.life == cluster.life("c")
 
 
-def test_leaving_is_not_dying() -> None:
+def test_a_leaving_node_is_marked_left_not_dead() -> None:
     """A node that leaves is LEFT to all at once, and stays so when it is gone."""
     cluster = whole_cluster()
     cluster.command("b", LeaveCluster())
@@ -280,7 +280,7 @@ def test_leaving_is_not_dying() -> None:
     assert {state_of(cluster, name, "b") for name in "acd"} == {MemberState.LEFT}
 
 
-def test_facts_reach_everybody_and_go_again() -> None:
+def test_facts_and_their_deletions_reach_every_node() -> None:
     """A published fact, small or large, is read everywhere; so is its end."""
     cluster = whole_cluster()
     small, large = b"small", bytes(range(256)) * 63
@@ -307,7 +307,7 @@ def test_an_unchanged_value_costs_nothing() -> None:
     assert core.handle(PublishFact("node:other", None), 0.0) == []
 
 
-def test_what_is_too_large_is_refused() -> None:
+def test_an_oversized_fact_is_refused() -> None:
     """A publication beyond the limits is refused with a reason; the earlier value stands."""
     core = new_core()
     core.start(0.0)

@@ -62,7 +62,7 @@ def with_service(**changes: object) -> ServiceSpec:
     return replace(spec, task=replace(spec.task, **changes))  # type: ignore[arg-type]
 
 
-def test_nothing_asked_is_nothing_answered() -> None:
+def test_an_empty_request_gives_an_empty_result() -> None:
     """No groups, and a group without slots, give an empty result."""
     nodes = [a_placement_node()]
     assert place(build_placement_view(nodes), ()) == PlacementResult()
@@ -145,7 +145,7 @@ def test_new_replicas_are_kept_apart_beside_the_old_ones() -> None:
     ("replicas", "machines", "most", "used"),
     [(3, 3, 1, 3), (3, 9, 1, 3), (20, 5, 4, 5), (22, 5, 5, 5), (20, 40, 2, 10), (40, 9, 5, 9)],
 )
-def test_a_lost_node_costs_one_replica_or_a_tenth_of_them(
+def test_a_node_gets_at_most_one_replica_or_a_tenth_of_them(
     replicas: int, machines: int, most: int, used: int
 ) -> None:
     """While there are nodes for it; then they share evenly. No more nodes are used than needed."""
@@ -168,7 +168,7 @@ def test_lost_replicas_are_shared_out_among_the_nodes_that_are_left() -> None:
     assert placed_by(uneven, last)[0] != ["n4"]
 
 
-def test_what_the_service_prefers_outweighs_the_share_of_a_node() -> None:
+def test_placement_preferences_outweigh_the_per_node_share() -> None:
     """Half of the replicas follow a preference, on however few nodes it leaves."""
     cheap = {"zone": "a", "price": "1"}
     nodes = [a_placement_node(1, labels=cheap, running=(a_share("db"),))]
@@ -223,7 +223,7 @@ def test_a_node_takes_what_fits_and_not_one_more(
     assert [(count.reason, count.nodes) for count in result.unplaced[0].refusals] == [(reason, 1)]
 
 
-def test_what_a_group_takes_is_gone_for_the_next_one() -> None:
+def test_capacity_used_by_one_group_is_unavailable_to_the_next() -> None:
     """Groups have their turns in order, and the last free amount is given out once."""
     half = reserving(cpus=2)
     groups = [a_group(a_service(name, reservations=half)) for name in ("a", "b", "c")]
@@ -240,7 +240,7 @@ def test_a_node_that_shrank_takes_nothing_that_it_lacks() -> None:
     assert placed_by(nodes, a_group(a_service(reservations=reserving(0, 1))))[0] == ["n1"]
 
 
-def test_what_a_node_does_not_report_does_not_limit_it() -> None:
+def test_unreported_resources_do_not_limit_a_node() -> None:
     """Disk and pids that are not reported are never used up, not even by the largest amounts."""
     asked = ResourceReservations(disk_bytes=HUGE, pids=HUGE)
     spec = a_service(reservations=asked)
@@ -290,7 +290,9 @@ CONSTRAINTS = [
 @pytest.mark.parametrize(
     ("key", "value", "equal", "not_equal"), CONSTRAINTS, ids=[" ".join(c[:2]) for c in CONSTRAINTS]
 )
-def test_constraints_are_kept(key: str, value: str, equal: set[str], not_equal: set[str]) -> None:
+def test_constraints_restrict_the_nodes(
+    key: str, value: str, equal: set[str], not_equal: set[str]
+) -> None:
     """A constraint leaves just the right nodes; one about an unknown attribute leaves none."""
     nodes = [
         replace(a_placement_node(1, labels={"disk": "ssd"}), is_manager=True, address="10.0.0.1"),
@@ -324,7 +326,9 @@ def test_constraints_are_kept(key: str, value: str, equal: set[str], not_equal: 
     ],
     ids=str,
 )
-def test_platforms_are_kept(allowed: tuple[str, ...], image: str, expected: set[str]) -> None:
+def test_platforms_restrict_the_nodes(
+    allowed: tuple[str, ...], image: str, expected: set[str]
+) -> None:
     """A node must be one of the allowed platforms, and the one that the image is asked for in."""
     nodes = [
         a_placement_node(1),
@@ -351,7 +355,7 @@ def test_nodes_of_older_releases_get_no_placeholders() -> None:
     }
 
 
-def test_taints_and_pins_and_readiness_are_kept() -> None:
+def test_taints_pins_and_readiness_exclude_nodes() -> None:
     """Each keeps a node out, with its own reason."""
     nodes = [
         a_placement_node(1, taints=(Taint("gpu"),)),
@@ -431,7 +435,9 @@ UNKNOWN = {
     [(reason, spec) for reason, specs in UNKNOWN.items() for spec in specs],
     ids=[f"{reason.name}-{i}" for reason, specs in UNKNOWN.items() for i in range(len(specs))],
 )
-def test_what_no_node_has_is_refused(reason: RefusalReason, spec: ServiceSpec) -> None:
+def test_a_requirement_that_no_node_meets_is_refused(
+    reason: RefusalReason, spec: ServiceSpec
+) -> None:
     """Nothing that was asked for is dropped: it is kept, or refused everywhere with its reason."""
     nodes = [a_placement_node(1), a_placement_node(2)]
     names, result = placed_by(nodes, a_group(spec))
@@ -440,7 +446,7 @@ def test_what_no_node_has_is_refused(reason: RefusalReason, spec: ServiceSpec) -
 
 
 @pytest.mark.parametrize("gpu", [GpuRequest(), GpuRequest(2), GpuRequest(1, 300)])
-def test_a_wish_for_gpus_that_no_node_has_keeps_nobody_waiting(gpu: GpuRequest) -> None:
+def test_an_unsatisfiable_gpu_request_blocks_no_other_task(gpu: GpuRequest) -> None:
     """Three nodes without GPUs: what asks for one is refused, and all others have their nodes."""
     nodes = [a_placement_node(number) for number in (1, 2, 3)]
     asks = a_group(a_service("model", reservations=ResourceReservations(gpu=gpu)))
@@ -467,7 +473,7 @@ def test_reasons_come_most_frequent_first() -> None:
     ]
 
 
-def test_the_cluster_is_not_changed() -> None:
+def test_placement_does_not_modify_its_input() -> None:
     """Placing leaves every column of the view as it was, so that a result can be thrown away."""
     view = build_placement_view([a_placement_node(1, running=(a_share(),)), a_placement_node(2)])
     before = build_placement_view(view.nodes)

@@ -112,7 +112,7 @@ def test_shares_fill_one_gpu_before_the_next() -> None:
     assert [each.gpu_ids for each in result.placed] == [("g0",), ("g0",), ("g1",)]
 
 
-def test_a_model_that_is_asked_for_is_given() -> None:
+def test_a_task_gets_the_requested_gpu_model() -> None:
     """Only devices of the model count, also on nodes with several models."""
     nodes = [gpu_node(1, "T4"), gpu_node(2, "T4", "A100")]
     group = a_group(with_gpu("web", GpuRequest(models=("A100",))), 2)
@@ -121,7 +121,7 @@ def test_a_model_that_is_asked_for_is_given() -> None:
     assert [each.gpu_ids for each in result.placed] == [("g1",)]
 
 
-def test_devices_that_run_tasks_are_taken() -> None:
+def test_gpus_of_running_tasks_are_unavailable() -> None:
     """What is said of running tasks' devices counts; what is not said is packed tightly."""
     half = ResourceReservations(gpu=GpuRequest(1, 500))
     told = RunningTasks(a_key("db"), 2, half, gpu_ids=(("g0",), ("g1",)))
@@ -215,7 +215,7 @@ def test_required_affinity_follows_the_other_service() -> None:
     ],
     ids=["network", "pid", "ipc"],
 )
-def test_a_borrowed_namespace_is_on_the_lenders_node(borrowed: dict[str, Any]) -> None:
+def test_a_task_that_shares_a_namespace_goes_to_its_owners_node(borrowed: dict[str, Any]) -> None:
     """`network_mode: service:db` and the like put a task beside db's."""
     nodes = [a_placement_node(1, cpus=1), a_placement_node(2)]
     big = a_group(a_service("db", reservations=reserving(cpus=2)))
@@ -234,7 +234,7 @@ def test_required_anti_affinity_works_both_ways() -> None:
     assert placed(noisy, a_group(spec)) == {"quiet": ["n2"]}
 
 
-def test_one_replica_a_zone() -> None:
+def test_self_anti_affinity_places_one_replica_per_zone() -> None:
     """A service that keeps away from itself has one task in each domain, and no more."""
     nodes = [
         a_placement_node(number, labels={"zone": zone}) for number, zone in enumerate("aabb", 1)
@@ -244,7 +244,7 @@ def test_one_replica_a_zone() -> None:
     assert refusals(nodes, ruled("web", rule, replicas=3)) == {RefusalReason.AFFINITY: 4}
 
 
-def test_replicas_that_must_be_together_are() -> None:
+def test_self_affinity_keeps_replicas_in_one_zone() -> None:
     """The first task decides the zone, the others follow it."""
     nodes = [
         a_placement_node(number, cpus=2, labels={"zone": zone})
@@ -274,7 +274,7 @@ def test_preferences_choose_among_nodes_that_will_do(anti: bool) -> None:
     assert placed(nodes[:1], ruled("web", near("db", anti=True))) == {"web": ["n1"]}
 
 
-def test_labels_of_services_are_looked_at() -> None:
+def test_affinity_rules_match_service_labels() -> None:
     """A rule can be about all services with a label."""
     loud = replace(a_service("db"), labels=(("tier", "loud"),))
     running = RunningTasks(a_key("db"), 1, loud.task.reservations, loud)
@@ -305,7 +305,7 @@ def test_no_zone_holds_more_than_half(policy: PackingPolicy, replicas: int) -> N
     assert max(names.count(name) for name in names) <= half
 
 
-def test_apart_gives_way_to_room() -> None:
+def test_replicas_share_a_zone_when_the_other_is_full() -> None:
     """Where the other zone is full, the replicas share one: first over its nodes, then on one."""
     nodes = [
         a_placement_node(1, labels={"zone": "a"}),
@@ -351,7 +351,7 @@ def test_a_gang_is_placed_whole_or_not_at_all() -> None:
     assert placed(nodes, second) == {"b": ["n1"]}
 
 
-def test_turns_are_by_priority_then_by_size() -> None:
+def test_groups_are_placed_by_priority_then_size() -> None:
     """A higher priority comes first; of equals the one that takes most of a node."""
     nodes = [a_placement_node(1, cpus=4)]
     small = a_group(a_service("small", reservations=reserving(cpus=1)))
@@ -363,7 +363,7 @@ def test_turns_are_by_priority_then_by_size() -> None:
     assert placed(nodes, small, large, urgent) == {"urgent": ["n1"], "small": ["n1"]}
 
 
-def test_spreading_over_racks_within_full_zones() -> None:
+def test_replicas_spread_over_racks_within_zone_limits() -> None:
     """Zones that may hold only half cut across racks: what can be even is."""
     nodes = [
         a_placement_node(number, labels={"zone": zone, "rack": rack})

@@ -46,7 +46,7 @@ def succeed(world: World) -> None:
     world.requests[a_key()] = {NEW: before.plus(RequestCounts(1))}
 
 
-def test_it_goes_on_step_by_step() -> None:
+def test_a_canary_update_advances_step_by_step() -> None:
     """All old tasks stay until the steps are over; then each slot has the new one alone."""
     world = an_update(STEPS)
     go(world)
@@ -69,7 +69,7 @@ def test_it_goes_on_step_by_step() -> None:
     assert verdict(world).state is RolloutState.COMPLETED
 
 
-def test_the_share_waits_for_its_tasks() -> None:
+def test_the_traffic_share_rises_only_when_new_tasks_serve() -> None:
     """Until all new tasks of a step serve, the new revision has the share of the step before."""
     world = an_update(STEPS)
     world.carry_out(world.plan())
@@ -79,7 +79,7 @@ def test_the_share_waits_for_its_tasks() -> None:
     assert step(world) == (1, 5)
 
 
-def test_errors_take_it_back() -> None:
+def test_a_higher_error_rate_rolls_the_canary_back() -> None:
     """More than the old revision has, by more than the limit: all of its tasks end at once."""
     world = an_update(STEPS)
     go(world)
@@ -95,7 +95,7 @@ def test_errors_take_it_back() -> None:
     assert "7.0 % (14 of 200)" in verdict(world).message
 
 
-def test_what_fails_with_both_is_nobodys_fault() -> None:
+def test_errors_in_both_revisions_cause_no_rollback() -> None:
     """A broken database makes both fail alike."""
     world = an_update(STEPS)
     go(world)
@@ -104,7 +104,7 @@ def test_what_fails_with_both_is_nobodys_fault() -> None:
     assert verdict(world).state is RolloutState.RUNNING
 
 
-def test_a_few_errors_do_not_count() -> None:
+def test_a_few_errors_cause_no_rollback() -> None:
     """One of three, or three of nineteen, may be chance."""
     world = an_update(STEPS)
     go(world)
@@ -114,7 +114,7 @@ def test_a_few_errors_do_not_count() -> None:
         assert verdict(world).state is RolloutState.RUNNING
 
 
-def test_a_failed_task_takes_it_back() -> None:
+def test_a_failed_task_rolls_the_canary_back() -> None:
     """Whatever the update policy says."""
     world = an_update(STEPS)
     go(world)
@@ -150,7 +150,7 @@ def test_promoting_ends_the_steps() -> None:
     assert running(world) == {slot: [2] for slot in range(1, 5)}
 
 
-def test_blue_green_waits_for_somebody() -> None:
+def test_blue_green_waits_for_manual_promotion() -> None:
     """All new tasks run without traffic; then they get all of it, and the old ones stay a while."""
     world = an_update(BLUE_GREEN, 2)
     go(world, 20, only=600.0)
@@ -190,7 +190,7 @@ def next_revision(world: World, like: int, **marks: object) -> None:
     world.services[a_key()] = replace(found, revision=number, **marks)  # type: ignore[arg-type]
 
 
-def test_the_old_file_again_is_a_way_back() -> None:
+def test_reapplying_the_old_file_aborts_the_canary() -> None:
     """Its tasks run already: none is made, and those of the update end."""
     world = an_update(STEPS)
     go(world)
@@ -202,7 +202,7 @@ def test_the_old_file_again_is_a_way_back() -> None:
 
 
 @pytest.mark.parametrize("has_proved_itself", [True, False])
-def test_a_restart(*, has_proved_itself: bool) -> None:
+def test_a_restart_is_a_canary_only_during_an_unfinished_update(*, has_proved_itself: bool) -> None:
     """It is a canary update only while the update before it was not over."""
     world = an_update(STEPS)
     go(world)
@@ -220,7 +220,7 @@ def test_a_restart(*, has_proved_itself: bool) -> None:
     assert verdict(world).from_revision == (NEW if has_proved_itself else OLD)
 
 
-def test_another_update_takes_its_place() -> None:
+def test_a_newer_update_replaces_the_canary() -> None:
     """The tasks of the revision in between end; those before it stay."""
     world = an_update(STEPS)
     go(world)
@@ -250,7 +250,7 @@ def test_a_lost_node_is_no_failure() -> None:
     assert not live[number]
 
 
-def test_scaling_goes_on_with_it() -> None:
+def test_scaling_during_a_canary_adds_new_tasks_by_share() -> None:
     """A share of more slots needs more new tasks."""
     world = an_update(STEPS)
     go(world)
@@ -264,7 +264,7 @@ def test_scaling_goes_on_with_it() -> None:
     assert [slot for slot, each in running(world).items() if len(each) == 2] == [1, 2]
 
 
-def test_blue_green_grows_on_both_sides() -> None:
+def test_scaling_during_blue_green_grows_both_revisions() -> None:
     """The old revision has all of the traffic still."""
     world = an_update(BLUE_GREEN, 2)
     go(world)
@@ -285,7 +285,7 @@ def test_a_lost_old_task_comes_back_beside_the_new_one() -> None:
     assert running(world) == {1: [1, 2], 2: [1, 2]}
 
 
-def test_an_old_task_that_has_made_room_stays_away() -> None:
+def test_an_old_task_stopped_for_capacity_is_not_recreated() -> None:
     """As long as the others can take its traffic."""
     world = an_update(STEPS, 10)
     go(world)
@@ -295,7 +295,7 @@ def test_an_old_task_that_has_made_room_stays_away() -> None:
     assert running(world) == {1: [2]} | {slot: [1] for slot in range(2, 11)}
 
 
-def test_a_machine_of_an_older_release_keeps_it_waiting() -> None:
+def test_a_node_of_an_older_release_blocks_a_new_canary() -> None:
     """It could not read of shares. What has begun goes on, and the way back is open."""
     world = an_update(STEPS)
     world.too_old = {2}
@@ -309,7 +309,7 @@ def test_a_machine_of_an_older_release_keeps_it_waiting() -> None:
     assert (step(world), running(world)) == ((1, 5), {1: [1, 2], 2: [1], 3: [1], 4: [1]})
 
 
-def test_a_drained_node_is_left_by_both() -> None:
+def test_both_revisions_leave_a_drained_node() -> None:
     """Each moves start-first, as at any other time."""
     world = an_update(STEPS, 1, nodes=2)
     go(world)
@@ -319,7 +319,7 @@ def test_a_drained_node_is_left_by_both() -> None:
     assert not [task for task in world.tasks[1] if not task.stop]
 
 
-def test_old_tasks_make_room_only_where_they_can() -> None:
+def test_old_tasks_free_capacity_only_if_the_rest_can_take_the_traffic() -> None:
     """Of ten, one may; of two, none may, whose last one would get all the traffic."""
     for replicas, reason in ((10, ActionReason.NEW_REVISION), (2, ActionReason.CANARY_STARTED)):
         (move,) = an_update(STEPS, replicas).plan().actions

@@ -1,4 +1,4 @@
-"""`reconcile` and placement bring services that hang together by volumes to one node."""
+"""`reconcile` and placement put services that share volumes on one node."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def pin(world: World, volume: str, number: int) -> None:
     ],
     ids=["one needs two", "over three steps", "the last first"],
 )
-def test_what_hangs_together_starts_on_one_node_in_one_round(specs: list[ServiceSpec]) -> None:
+def test_a_colocation_group_starts_on_one_node_in_one_round(specs: list[ServiceSpec]) -> None:
     """The one in the middle is not blocked by the others' choice."""
     world = a_world(*specs)
     assert world.carry_out(world.plan()) == []
@@ -112,7 +112,7 @@ def test_replicas_that_share_a_volume_get_a_node_with_room_for_all() -> None:
     assert nodes_of(world) == {"a": [2, 2, 2]}
 
 
-def test_room_is_kept_in_mind_for_what_starts_later() -> None:
+def test_capacity_counts_for_members_that_start_later() -> None:
     """A service that waits for another one counts when that one gets its node."""
     after = (Dependency("a", DependencyCondition.STARTED),)
     late = replace(mounting("b", "v1", reservations=reserving(cpus=3)), depends_on=after)
@@ -121,7 +121,7 @@ def test_room_is_kept_in_mind_for_what_starts_later() -> None:
     assert nodes_of(world) == {"a": [3], "b": [3]}
 
 
-def test_who_finds_no_room_waits_where_the_others_are() -> None:
+def test_a_member_that_does_not_fit_waits_for_its_groups_node() -> None:
     """To start some of them elsewhere would keep the rest from ever starting."""
     specs = [mounting("a", "v1"), mounting("b", "v2"), mounting("c", "v1", "v2")]
     world = a_world(*specs, a_service("x", reservations=reserving(cpus=2)), cpus=[3, 2])
@@ -139,7 +139,7 @@ def test_who_finds_no_room_waits_where_the_others_are() -> None:
 
 
 @pytest.mark.parametrize("reason", ["too large", "constraints", "ports", "anti-affinity"])
-def test_what_no_node_could_ever_take_together_starts_apart(reason: str) -> None:
+def test_a_group_that_fits_no_node_starts_apart(reason: str) -> None:
     """Then only the one that needs both volumes cannot run, and the plan says why."""
     changes: list[dict[str, object]] = [{}, {}]
     port = (PublishedPort(80, 80, mode=PublishMode.HOST),)
@@ -179,7 +179,7 @@ def test_each_replica_follows_its_own_data() -> None:
 
 
 @pytest.mark.parametrize("home", [1, 2, 3])
-def test_what_has_no_data_yet_follows_what_has(home: int) -> None:
+def test_members_without_data_follow_those_with_data(home: int) -> None:
     """One volume is on a node already: the others' go there, over any number of steps."""
     specs = [mounting("a", "v1"), mounting("b", "v1", "v2"), mounting("c", "v2", "v3")]
     world = a_world(*specs, mounting("d", "v3"))
@@ -188,7 +188,7 @@ def test_what_has_no_data_yet_follows_what_has(home: int) -> None:
     assert nodes_of(world) == {name: [home] for name in "abcd"}
 
 
-def test_data_on_two_nodes_stays_there_with_its_message() -> None:
+def test_data_split_over_two_nodes_stays_and_is_reported() -> None:
     """It cannot be brought together without loss; who has none of it is not held back."""
     specs = [mounting("a", "v1"), mounting("b", "v2"), mounting("c", "v1", "v2")]
     world = a_world(*specs, mounting("d", "v1", "v3"), mounting("e", "v3"))
@@ -206,7 +206,7 @@ def test_data_on_two_nodes_stays_there_with_its_message() -> None:
 
 
 @pytest.mark.parametrize("loss", VolumeLoss)
-def test_who_accepts_a_loss_does_not_wait_for_a_dead_node(loss: VolumeLoss) -> None:
+def test_a_service_that_accepts_loss_does_not_wait_for_a_dead_node(loss: VolumeLoss) -> None:
     """The others follow their data, which comes back with its node."""
     new = mounting("b", "v2", dray=ServiceExtensions(volume_loss=loss))
     world = a_world(mounting("a", "v1"), new, mounting("c", "v1", "v2"))
@@ -216,7 +216,7 @@ def test_who_accepts_a_loss_does_not_wait_for_a_dead_node(loss: VolumeLoss) -> N
     assert bool(nodes_of(world)) == (loss is VolumeLoss.ACCEPT)
 
 
-def test_global_services_hold_nothing_together() -> None:
+def test_global_services_form_no_colocation_group() -> None:
     """Each node has volumes of its own for them."""
     both = mounting("c", "v1", "v2", mode=ServiceMode(ServiceModeKind.GLOBAL, 0))
     large = {"reservations": reserving(cpus=2)}

@@ -212,7 +212,7 @@ def test_a_task_without_restarts_leaves_a_full_disk_only_after_a_failure(exit_co
     assert bool(reconcile(world.snapshot(), seen, 0.0, world.ids).actions) is moves
 
 
-def test_what_stays_on_a_node_without_an_engine():
+def test_healthy_stateful_and_started_job_tasks_stay_on_an_engineless_node():
     """A healthy task, a task with local data, and a job that has started."""
     world, number, _ = settled()
     assert plan_without_engine(world, number).actions == ()

@@ -27,7 +27,7 @@ from tests.support.builders import CLUSTER_ID, a_key, a_record, a_service, an_id
 MINUTE_S = 60.0
 
 
-def test_a_tick_is_one_run_and_nothing_else_is() -> None:
+def test_only_a_tick_starts_a_run() -> None:
     """Neither the first sight of a job, nor another revision or schedule of it runs anything."""
     world = world_of(a_job())
     go_on(world)
@@ -51,7 +51,7 @@ def test_a_tick_is_one_run_and_nothing_else_is() -> None:
     assert (runs(world), world.all_tasks()) == ([], [])
 
 
-def test_a_run_of_a_singleton_is_one() -> None:
+def test_a_run_of_a_singleton_job_is_a_singleton() -> None:
     """It never runs on both sides of a broken network; another command beside it is no copy."""
     record = a_job(singleton=True)
     assert build_run_service(record, JobRun("dump", 1), 0.0).spec.dray.singleton
@@ -67,7 +67,7 @@ def test_a_tick_counts_from_when_its_job_was_applied() -> None:
         assert runs(world) == expected
 
 
-def test_a_container_knows_its_tick() -> None:
+def test_a_scheduled_run_gets_its_tick_in_a_variable() -> None:
     """Not one of a run by hand; who repeats a tick says which."""
     record = a_job()
 
@@ -123,7 +123,7 @@ def test_a_run_ends_with_the_revision_that_it_began_with() -> None:
         (Overlap.REPLACE, ["dump-run-1"], ["dump-run-2"]),
     ],
 )
-def test_a_tick_while_the_run_before_it_is_under_way(
+def test_a_tick_during_a_run_skips_waits_or_replaces(
     overlap: Overlap, during: list[str], after: list[str]
 ) -> None:
     """There are never two: the tick is skipped, waits, or ends the earlier run first."""
@@ -139,7 +139,7 @@ def test_a_tick_while_the_run_before_it_is_under_way(
     assert bool(first.exit_code) is (overlap is Overlap.REPLACE)
 
 
-def test_a_run_that_somebody_asked_for_is_not_replaced() -> None:
+def test_a_manual_run_is_not_replaced_by_a_tick() -> None:
     """A tick waits for it, whatever the job says."""
     world = world_of(a_job(Overlap.REPLACE))
     asked = build_run_service(world.services[a_key("dump")], JobRun("dump", 7), world.now_unix_s)
@@ -230,7 +230,7 @@ def test_a_service_that_becomes_a_job_ends_its_tasks() -> None:
     assert not any(isinstance(each, CronVerdict) for each in world.stored.values())
 
 
-def test_a_schedule_without_ticks_is_told() -> None:
+def test_a_schedule_that_never_fires_is_reported() -> None:
     """Another program than the loader may have asked for it."""
     world = World.of(a_job(schedule="0 0 * * *", schedule_timezone="Europe/Atlantis"))
     (note,) = world.plan().notes

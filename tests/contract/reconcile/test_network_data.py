@@ -52,7 +52,7 @@ def exports(world: World) -> dict[str, str]:
     return {pin.volume: pin.export for pin in pins}
 
 
-def test_replicas_run_wherever_the_same_is_mounted() -> None:
+def test_replicas_run_on_any_node_with_the_same_mount() -> None:
     """Each on a node of its own, but none where the folder would be empty."""
     world = a_world(mounting(replicas=3), mounts={1: FILES, 2: FILES, 4: FILES}, nodes=4)
     assert world.settle() == []
@@ -102,7 +102,7 @@ def test_a_node_that_mounts_something_else_does_not_take_the_data_along() -> Non
     assert exports(world) == {"/srv/shop": "nfs4 others:/srv/shop"}
 
 
-def test_what_is_mounted_below_counts_for_itself() -> None:
+def test_a_local_submount_counts_as_node_data() -> None:
     """A local disk below a network file system holds data of its node."""
     mounts = (*FILES, NetworkMount("/srv/shop"))
     world = a_world(mounting(replicas=2), mounts={1: mounts, 2: mounts, 3: mounts})
@@ -130,7 +130,7 @@ def test_data_that_an_older_release_has_pinned_is_set_free() -> None:
 
 
 @pytest.mark.parametrize("reason", ["drained", "isolated"])
-def test_a_node_is_left_one_writer_at_a_time(reason: str) -> None:
+def test_a_writer_of_network_data_moves_stop_first(reason: str) -> None:
     """The old task ends first; if no other node has the data, it stays."""
     world = a_world(mounting(), mounts={1: FILES, 2: FILES})
 
@@ -154,7 +154,7 @@ def test_a_node_is_left_one_writer_at_a_time(reason: str) -> None:
     assert len(plan.notes) == 1
 
 
-def test_local_data_beside_it_holds_the_task() -> None:
+def test_local_data_pins_a_task_that_also_has_network_data() -> None:
     """Its node must have both; services that share only network data need not be together."""
     both = (Mount(MountKind.BIND, "/srv/shop", "/data"), Mount(MountKind.VOLUME, "own", "/own"))
     specs = [mounting(*both, name="a", replicas=2), mounting(name="b", replicas=2)]

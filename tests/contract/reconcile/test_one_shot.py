@@ -96,14 +96,14 @@ def test_an_update_waits_for_the_new_migration() -> None:
     assert running_in(world) == {("web", 1, 2), ("web", 2, 2)}
 
 
-def test_what_ended_at_once_has_started() -> None:
+def test_a_dependency_that_exited_at_once_counts_as_started() -> None:
     """Nobody may have heard that it ran; it is not run again for that."""
     waits = {"setup": {"condition": "service_started"}}
     world = compose_world(setup={"restart": "no"}, web={"depends_on": waits})
     assert run(world, "setup") == ["setup", "web"]
 
 
-def test_an_update_runs_what_has_ended_once_more() -> None:
+def test_an_update_reruns_an_exited_service() -> None:
     """Nothing of it is left to replace, so there is no rollout that could fail."""
     world = compose_world(setup={"restart": "no"})
     assert run(world, "setup") == ["setup"]
@@ -129,7 +129,7 @@ def has_other_rule(before: str, after: str) -> set[tuple[str, int, int]]:
     return running_in(world)
 
 
-def test_what_has_ended_follows_a_new_restart_rule() -> None:
+def test_an_exited_service_follows_a_new_restart_policy() -> None:
     """It starts again if the new rule has it run always, and stays ended otherwise."""
     assert has_other_rule("no", "always") == {("setup", 1, 2)}
     assert has_other_rule("no", "on-failure") == {("setup", 1, 1)}

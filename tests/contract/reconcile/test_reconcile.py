@@ -48,7 +48,7 @@ def kinds(plan: Plan) -> list[tuple[str, int]]:
     return [(type(action).__name__, action.slot.slot) for action in plan.actions]
 
 
-def test_nothing_asked_and_nothing_held_is_nothing_to_do() -> None:
+def test_an_empty_cluster_gives_an_empty_plan() -> None:
     """An empty cluster gives an empty plan that carries the snapshot's revision."""
     ids = CountingIds()
     plan = reconcile(a_snapshot(revision=7), NOTHING_KNOWN, 0.0, ids)
@@ -82,7 +82,7 @@ def test_the_same_arguments_give_the_same_plan() -> None:
 @pytest.mark.parametrize(
     "condition", [each for each in NodeCondition if each is not NodeCondition.DOWN]
 )
-def test_nothing_comes_of_what_is_not_known(condition: NodeCondition) -> None:
+def test_a_node_of_unknown_condition_keeps_its_tasks(condition: NodeCondition) -> None:
     """A node of which nothing is concluded keeps its tasks, even those that should end."""
     held = {1: [a_task(1), a_task(2, a_slot(2), stop=True)], 2: [a_task(3, a_slot(3))]}
     snapshot = a_snapshot([a_record(a_service(replicas=3))], held)
@@ -122,7 +122,7 @@ def test_a_removed_service_ends_everywhere() -> None:
     assert {task.slot.service for task in world.all_tasks()} == {"db"}
 
 
-def test_zero_replicas_is_a_number_like_any_other() -> None:
+def test_scaling_to_zero_stops_tasks_and_keeps_the_service() -> None:
     """A service scaled to zero keeps its record and ends its tasks."""
     world = World.of(a_record(a_service(replicas=2)))
     world.settle()
@@ -148,7 +148,7 @@ def test_tasks_of_a_dead_node_are_replaced_in_one_plan() -> None:
     assert world.live() == dict.fromkeys(world.wanted(), 1)
 
 
-def test_a_dead_node_does_not_hold_back_what_ends_on_it() -> None:
+def test_a_stopping_task_on_a_dead_node_is_forgotten() -> None:
     """A task that was told to stop on a node that went down is forgotten, its slot goes on."""
     world = World.of(a_record())
     world.tasks[1] = [a_task(1, stop=True)]
@@ -266,7 +266,7 @@ def test_a_task_that_ended_by_itself_does_not_displace_one_that_may_run() -> Non
     assert [task.task_id for task in world.all_tasks()] == [task_id(1)]
 
 
-def test_a_task_that_ended_by_itself_is_not_moved_but_succeeded() -> None:
+def test_an_exited_outdated_task_is_replaced_not_moved() -> None:
     """Of an older revision nothing is left to stop: it is forgotten and the next task made."""
     world = World.of(a_record(revision=2))
     world.tasks[1] = [a_task(1)]
@@ -303,7 +303,7 @@ def test_a_full_cluster_can_take_a_new_revision() -> None:
     assert world.live() == dict.fromkeys(world.wanted(), 1)
 
 
-def test_what_finds_no_node_is_asked_for_again() -> None:
+def test_unplaced_slots_stay_in_the_plan() -> None:
     """Unplaced slots stay in the plan until there is room."""
     spec = a_service(replicas=7, reservations=reserving(cpus=2))
     world = World.of(a_record(spec))
@@ -315,7 +315,7 @@ def test_what_finds_no_node_is_asked_for_again() -> None:
     assert world.live() == dict.fromkeys(world.wanted(), 1)
 
 
-def test_endings_come_before_beginnings_in_the_order_of_slots() -> None:
+def test_a_plan_lists_stops_before_starts_in_slot_order() -> None:
     """Room is freed before it is asked for, and a plan reads by slot."""
     records = [a_record(a_service(name, replicas=1)) for name in ("a", "m", "z")]
     tasks = {1: [a_task(1, a_slot(5, "z")), a_task(2, a_slot(5, "a")), a_task(3, a_slot(1, "q"))]}
@@ -330,7 +330,7 @@ def test_endings_come_before_beginnings_in_the_order_of_slots() -> None:
     ]
 
 
-def test_a_task_that_ended_by_itself_is_its_nodes_matter() -> None:
+def test_the_leader_leaves_a_failed_container_to_its_node() -> None:
     """The leader neither moves nor forgets a task because its container failed."""
     world = World.of(a_record())
     world.tasks[1] = [a_task(1)]

@@ -55,7 +55,7 @@ def a_rollout(replicas: int, update: UpdatePolicy) -> World:
 
 
 @pytest.mark.parametrize("order", UpdateOrder)
-def test_a_new_revision_comes_one_task_at_a_time(order: UpdateOrder) -> None:
+def test_a_rollout_replaces_one_task_at_a_time(order: UpdateOrder) -> None:
     """At no moment do fewer than all but one slots serve, and the rollout's end is stored."""
     world = a_rollout(4, UpdatePolicy(order=order, monitor_s=0.0))
     seen = []
@@ -76,7 +76,7 @@ def test_a_new_revision_comes_one_task_at_a_time(order: UpdateOrder) -> None:
     assert rollout.state is RolloutState.COMPLETED
 
 
-def test_a_change_beside_the_tasks_touches_no_task() -> None:
+def test_a_change_outside_the_task_spec_replaces_no_task() -> None:
     """A revision that runs the same replaces nothing."""
     world = World.of(a_record(a_service(replicas=2)))
     world.settle()
@@ -120,7 +120,7 @@ def fail_new(world: World, rounds: int = 30) -> None:
 @pytest.mark.parametrize(
     ("restarts", "expected"), [(0, RolloutState.RUNNING), (1, RolloutState.PAUSED)]
 )
-def test_a_replica_that_has_woken_is_well(restarts: int, expected: RolloutState) -> None:
+def test_a_woken_replica_is_not_a_rollout_failure(restarts: int, expected: RolloutState) -> None:
     """Its second attempt says nothing against it, unless the first one failed."""
     dray = ServiceExtensions(autoscale=Autoscale(0, 3, connections_target=50))
     update = UpdatePolicy(monitor_s=900.0)
@@ -140,7 +140,7 @@ def test_a_replica_that_has_woken_is_well(restarts: int, expected: RolloutState)
     assert rollout.state is expected
 
 
-def test_a_rollout_that_fails_stops() -> None:
+def test_a_failed_rollout_pauses() -> None:
     """PAUSE leaves the other slots as they are, says why, and keeps to it."""
     world = a_rollout(3, UpdatePolicy())
     fail_new(world)
@@ -151,7 +151,7 @@ def test_a_rollout_that_fails_stops() -> None:
     assert "its update has stopped" in world.plan().notes[0].message
 
 
-def test_a_rollout_that_fails_goes_back() -> None:
+def test_a_failed_rollout_rolls_back() -> None:
     """ROLLBACK brings every slot to the revision before, and stays there."""
     world = a_rollout(3, UpdatePolicy(failure_action=FailureAction.ROLLBACK))
     fail_new(world)
@@ -174,7 +174,7 @@ def scale(world: World, replicas: int) -> None:
     )
 
 
-def test_scaling_does_not_resume_what_has_failed() -> None:
+def test_scaling_does_not_resume_a_failed_rollout() -> None:
     """The replicas that are well stay; after a rollback new ones are like them."""
     paused = a_rollout(3, UpdatePolicy())
     back = a_rollout(3, UpdatePolicy(failure_action=FailureAction.ROLLBACK))
@@ -188,7 +188,7 @@ def test_scaling_does_not_resume_what_has_failed() -> None:
     assert [task.service_revision for task in back.all_tasks()] == [1] * 5
 
 
-def test_scaling_what_has_recovered_leaves_no_trace_of_a_failure() -> None:
+def test_scaling_a_recovered_service_clears_its_failure() -> None:
     """The new tasks run well after all, so the service is as it was asked for."""
     world = a_rollout(1, UpdatePolicy())
     fail_new(world)
@@ -200,7 +200,7 @@ def test_scaling_what_has_recovered_leaves_no_trace_of_a_failure() -> None:
     assert not world.stored
 
 
-def test_a_new_policy_does_not_end_the_watch_of_an_update() -> None:
+def test_a_policy_change_keeps_an_update_under_monitoring() -> None:
     """The same work goes on to be watched, and is being rolled back when it fails."""
     policy = UpdatePolicy(failure_action=FailureAction.ROLLBACK, monitor_s=60.0)
     world = a_rollout(1, policy)
@@ -223,7 +223,7 @@ def with_data(spec: ServiceSpec) -> ServiceSpec:
     return replace(spec, task=replace(spec.task, container=container))
 
 
-def test_a_rollback_goes_back_to_the_data() -> None:
+def test_a_rollback_returns_to_the_node_with_the_volume() -> None:
     """The revision that failed has no volume; the one before runs where its volume is."""
     world = a_rollout(1, UpdatePolicy(failure_action=FailureAction.ROLLBACK))
     newest = world.services[a_key()]
@@ -266,7 +266,7 @@ def test_slots_that_are_gone_count_as_no_failures() -> None:
     assert RolloutState.PAUSED not in states
 
 
-def test_what_was_put_back_may_stay_where_it_was() -> None:
+def test_rolled_back_tasks_ignore_the_failed_revisions_constraints() -> None:
     """The constraints of the revision that failed are not those of the one that runs."""
     policy = UpdatePolicy(failure_action=FailureAction.ROLLBACK)
     world = a_rollout(2, policy)
@@ -280,7 +280,7 @@ def test_what_was_put_back_may_stay_where_it_was() -> None:
     assert {task.service_revision for task in world.all_tasks()} == {1}
 
 
-def test_a_service_that_becomes_a_job_runs_what_is_asked_for() -> None:
+def test_a_service_that_becomes_a_job_ignores_an_earlier_rollback() -> None:
     """Another kind is more than other numbers: a rollback of before is no matter."""
     policy = UpdatePolicy(failure_action=FailureAction.ROLLBACK)
     world = a_rollout(1, policy)
@@ -294,7 +294,7 @@ def test_a_service_that_becomes_a_job_runs_what_is_asked_for() -> None:
     assert not any(isinstance(each, RolloutVerdict) for each in world.stored.values())
 
 
-def test_a_rollback_that_fails_leaves_what_it_has_put_back() -> None:
+def test_a_failed_rollback_keeps_its_restored_tasks() -> None:
     """It stops at once; no slot gets the broken revision again."""
     policy = UpdatePolicy(failure_action=FailureAction.ROLLBACK, failure_ratio_max=0.4)
     world = a_rollout(4, replace(policy, parallelism=2))
@@ -332,7 +332,7 @@ def test_a_rollback_takes_no_address_of_another_service() -> None:
     assert rollout.message.endswith("revision 1 needs the address 10.5.0.9, which shop/db has now")
 
 
-def test_a_rollout_may_go_on_over_failures() -> None:
+def test_a_rollout_continues_past_tolerated_failures() -> None:
     """CONTINUE, and a ratio that is not exceeded, replace every slot."""
     for policy in (
         UpdatePolicy(failure_action=FailureAction.CONTINUE),
@@ -343,7 +343,7 @@ def test_a_rollout_may_go_on_over_failures() -> None:
         assert updated(world) == [1, 2, 3]
 
 
-def test_a_rollout_over_failures_comes_to_rest() -> None:
+def test_a_rollout_that_continues_past_failures_settles() -> None:
     """Old tasks stand by for new ones that fail, and nothing is written any more."""
     policy = UpdatePolicy(order=UpdateOrder.START_FIRST, failure_action=FailureAction.CONTINUE)
     world = a_rollout(2, policy)

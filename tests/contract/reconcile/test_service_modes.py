@@ -127,7 +127,7 @@ def test_a_global_service_keeps_to_its_constraints() -> None:
 # ---- jobs
 
 
-def test_a_job_runs_to_its_completions_and_then_rests() -> None:
+def test_a_job_runs_its_completions_and_then_stops() -> None:
     """An end is concluded first and forgotten after that; nothing runs twice."""
     world = World.of(a_record(a_job(2)))
     world.carry_out(world.plan())
@@ -154,7 +154,7 @@ def test_a_job_runs_to_its_completions_and_then_rests() -> None:
     assert [v.exit_code for v in world.stored.values() if isinstance(v, JobVerdict)] == [0, 3]
 
 
-def test_a_job_runs_so_many_at_once() -> None:
+def test_a_job_respects_its_max_concurrency() -> None:
     """The next completion begins when one ended."""
     world = World.of(a_record(a_job(5, parallel_max=2)))
     for expected in ([1, 2], [2, 3], [3, 4], [4, 5], [5], []):
@@ -166,7 +166,7 @@ def test_a_job_runs_so_many_at_once() -> None:
             say(world, expected[0], AttemptState.COMPLETED, exit_code=0)
 
 
-def test_why_a_job_failed_is_stored() -> None:
+def test_a_jobs_failure_reason_is_stored() -> None:
     """Its task goes, and what its node told of the end stays; a success has nothing to say."""
     world = World.of(a_record(a_job(2)))
     world.carry_out(world.plan())
@@ -285,7 +285,7 @@ def test_an_isolated_node_is_left_start_first_and_returns() -> None:
 
 
 @pytest.mark.parametrize("mode", [ServiceMode(replicas=2), GLOBAL], ids=["replicated", "global"])
-def test_a_taint_that_ends_what_runs_does_and_another_does_not(mode: ServiceMode) -> None:
+def test_no_execute_evicts_tasks_and_no_schedule_does_not(mode: ServiceMode) -> None:
     """NO_SCHEDULE keeps new tasks away; NO_EXECUTE moves what does not bear it."""
     world = World.of(a_record(a_service(mode=mode)), nodes=2)
     world.settle()
@@ -422,7 +422,7 @@ def test_data_pins_a_service_to_one_node(kind: MountKind, source: str) -> None:
 
 
 @pytest.mark.parametrize("source", ["/etc/localtime", "/var/run/docker.sock", "/sys/", "/"])
-def test_what_every_machine_has_pins_nobody(source: str) -> None:
+def test_common_system_paths_pin_no_service(source: str) -> None:
     """Many files mount the time zone into all services: they would share one node's fate."""
     world = World.of(a_record(with_mount(MountKind.BIND, source, replicas=3)))
     world.settle()
@@ -434,7 +434,7 @@ def test_what_every_machine_has_pins_nobody(source: str) -> None:
     ("source", "per_node_max", "first", "others"),
     [("/srv/{{.Task.Slot}}", 0, "/srv/1", "/srv/"), ("/srv/x", 2, "/srv/x", "/srv/x//")],
 )
-def test_a_slot_with_data_of_its_own_stays_alone_where_that_is(
+def test_per_slot_data_pins_only_its_own_replica(
     source: str, per_node_max: int, first: str, others: str
 ) -> None:
     """`{{.Task.Slot}}` in the source: each replica has its own, and they need not share a node.
@@ -466,7 +466,7 @@ def test_a_slot_with_data_of_its_own_stays_alone_where_that_is(
 
 
 @pytest.mark.parametrize("source", ["/srv/{{.Node.Hostname}}", "/srv/{{.Task.ID}}"])
-def test_data_of_a_node_or_a_task_pins_nobody(source: str) -> None:
+def test_per_node_and_per_task_data_pins_no_service(source: str) -> None:
     """Wherever a task goes it begins with what is there, as the file says."""
     world = World.of(a_record(with_mount(MountKind.BIND, source, replicas=3)))
     world.settle()
@@ -508,7 +508,7 @@ def test_a_service_waits_for_the_node_that_has_its_data() -> None:
     assert homes(world) == {home: [1]}
 
 
-def test_data_may_be_given_up_where_that_was_asked_for() -> None:
+def test_volume_loss_accept_lets_a_service_start_elsewhere() -> None:
     """With volume_loss: accept the service starts elsewhere, and is pinned there."""
     lossy = ServiceExtensions(volume_loss=VolumeLoss.ACCEPT)
     world = World.of(a_record(with_mount(MountKind.VOLUME, "data", replicas=2, dray=lossy)))
@@ -522,7 +522,7 @@ def test_data_may_be_given_up_where_that_was_asked_for() -> None:
     assert pin.node_id == node_id(now)
 
 
-def test_a_pin_that_was_not_written_is_made_up_for() -> None:
+def test_a_missing_pin_is_written_by_the_next_plan() -> None:
     """A task whose commit left no pin behind gets one by the next plan."""
     world = World.of(a_record(with_mount(MountKind.VOLUME, "data")))
     world.settle()
@@ -597,7 +597,7 @@ def test_a_first_start_waits_for_the_check_of_every_replica(result: Health) -> N
 
 
 @pytest.mark.parametrize("is_required", [True, False])
-def test_what_is_not_required_holds_back_until_it_has_failed(is_required: bool) -> None:
+def test_an_optional_dependency_is_awaited_until_it_fails(is_required: bool) -> None:
     """`required: false`: it is waited for while it may come to be, not after a failure."""
     dependency = Dependency("db", DependencyCondition.HEALTHY, required=is_required)
     web = replace(a_service("web"), depends_on=(dependency,))
@@ -610,7 +610,7 @@ def test_what_is_not_required_holds_back_until_it_has_failed(is_required: bool) 
     assert begun == ([] if is_required else ["web"])
 
 
-def test_who_waits_for_health_without_a_check_is_told() -> None:
+def test_waiting_for_health_without_a_health_check_is_reported() -> None:
     """It would wait forever, and the file looks right."""
     dependency = Dependency("db", DependencyCondition.HEALTHY)
     web = replace(a_service("web"), depends_on=(dependency,))

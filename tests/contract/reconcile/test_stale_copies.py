@@ -274,7 +274,7 @@ def test_a_copy_that_was_given_up_is_kept_if_its_node_returns_first() -> None:
     assert (nodes_of(world), pin.generation, pin.is_given_up) == ({1}, 1, False)
 
 
-def test_recover_chooses_the_copy_that_counts() -> None:
+def test_recover_selects_the_current_copy() -> None:
     """Not under a running service; the copy that was current is stale afterwards."""
     world, old = failed_over(service())
     with pytest.raises(FailedPrecondition, match="uses the volume"):
@@ -317,7 +317,7 @@ def test_removing_the_current_copy_does_not_promote_a_stale_one() -> None:
     assert world.snapshot().volume_pins[DATA].generation == 3
 
 
-def test_a_rollback_does_not_bring_accept_back() -> None:
+def test_a_rollback_does_not_restore_volume_loss_accept() -> None:
     """The newest revision decides, also while tasks run an older one."""
     world = running(service())
     key = a_key("db")

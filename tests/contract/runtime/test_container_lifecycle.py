@@ -61,14 +61,14 @@ async def test_wait_returns_the_exit_status(rig: Rig, program: Program, status: 
         assert (found.error, found.oom_killed) == ("", False)
 
 
-async def test_wait_returns_at_once_for_what_has_ended(rig: Rig) -> None:
+async def test_wait_returns_at_once_for_an_exited_container(rig: Rig) -> None:
     """Waiting again for an ended container gives the same container."""
     async with rig.runtime() as runtime:
         found = await ended(runtime, rig.request(rigs.ENDS))
         assert await runtime.wait(found.container_id) == found
 
 
-async def test_who_ended_otherwise_was_not_killed_for_memory(rig: Rig) -> None:
+async def test_other_exits_are_not_reported_as_oom_kills(rig: Rig) -> None:
     """Nor was one that does not exist."""
     async with rig.runtime() as runtime:
         found = await ended(runtime, rig.request(rigs.FAILS))
@@ -76,7 +76,7 @@ async def test_who_ended_otherwise_was_not_killed_for_memory(rig: Rig) -> None:
         assert not await runtime.was_oom_killed("0" * 64)
 
 
-async def test_wait_gives_none_for_what_is_removed_meanwhile(rig: Rig) -> None:
+async def test_wait_returns_none_if_the_container_is_removed(rig: Rig) -> None:
     """Who waits for a container that was never started hears of its removal."""
     async with rig.runtime() as runtime:
         container_id = await created(runtime, rig.request())
@@ -87,7 +87,7 @@ async def test_wait_gives_none_for_what_is_removed_meanwhile(rig: Rig) -> None:
         assert waiting.result() is None
 
 
-async def test_what_does_not_exist_is_none_or_fine(rig: Rig) -> None:
+async def test_a_missing_container_fails_only_to_start(rig: Rig) -> None:
     """A container that is gone: none to look at, refused to start, nothing to stop or remove."""
     async with rig.runtime() as runtime:
         gone = "0" * 64
@@ -100,7 +100,7 @@ async def test_what_does_not_exist_is_none_or_fine(rig: Rig) -> None:
         await runtime.remove(gone)
 
 
-async def test_calls_may_be_repeated(rig: Rig) -> None:
+async def test_start_stop_and_remove_are_idempotent(rig: Rig) -> None:
     """Start, stop and remove do no harm the second time."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request())
@@ -114,7 +114,7 @@ async def test_calls_may_be_repeated(rig: Rig) -> None:
         assert await runtime.inspect(container_id) is None
 
 
-async def test_no_container_runs_twice(rig: Rig) -> None:
+async def test_start_does_not_rerun_an_exited_container(rig: Rig) -> None:
     """Starting one that has ended leaves it as it is."""
     async with rig.runtime() as runtime:
         found = await ended(runtime, rig.request(rigs.PRINTS))
@@ -122,7 +122,7 @@ async def test_no_container_runs_twice(rig: Rig) -> None:
         assert await runtime.inspect(found.container_id) == found
 
 
-async def test_stop_leaves_alone_what_never_ran(rig: Rig) -> None:
+async def test_stop_leaves_a_created_container_unchanged(rig: Rig) -> None:
     """A created container stays created when it is stopped."""
     async with rig.runtime() as runtime:
         container_id = await created(runtime, rig.request())
@@ -141,7 +141,7 @@ async def _ready(container_id: str, runtime: Runtime) -> None:
             return
 
 
-async def test_stop_waits_for_what_heeds_the_signal(rig: Rig) -> None:
+async def test_stop_waits_for_a_graceful_exit(rig: Rig) -> None:
     """A program that handles the signal ends in its own way, long before the grace period."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(rigs.OBEYS))
@@ -153,7 +153,7 @@ async def test_stop_waits_for_what_heeds_the_signal(rig: Rig) -> None:
         assert (found.state, found.exit_code) == (ContainerState.EXITED, 5)
 
 
-async def test_stop_kills_what_ignores_the_signal(rig: Rig) -> None:
+async def test_stop_kills_a_container_that_ignores_the_signal(rig: Rig) -> None:
     """A program that ignores the signal is killed after the grace period, not before."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(rigs.SLEEPS))
@@ -177,7 +177,7 @@ async def test_an_unknown_signal_is_an_invalid_request(rig: Rig) -> None:
         assert found.state is ContainerState.RUNNING
 
 
-async def test_remove_kills_what_runs(rig: Rig) -> None:
+async def test_remove_kills_a_running_container(rig: Rig) -> None:
     """Removing a running container ends it."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request(rigs.SLEEPS))
@@ -300,7 +300,7 @@ async def test_a_taken_port_is_refused_and_can_be_tried_again(rig: Rig) -> None:
         assert await runtime.start(second) == StartResult(second)
 
 
-async def test_what_the_engine_cannot_be_told_is_refused(rig: Rig) -> None:
+async def test_a_request_that_the_engine_would_misread_is_refused(rig: Rig) -> None:
     """A request that the engine would misread is refused before anything is made."""
     async with rig.runtime() as runtime:
         network = ContainerNetwork("host", ports=(HostPortBinding(80, 18081),))

@@ -1,4 +1,4 @@
-"""Every runtime tells what happens, outlasts its engine's absence, and ends cleanly."""
+"""Every runtime reports events, survives an engine outage, and closes cleanly."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def _until(events: AsyncIterator[RuntimeEvent], kind: RuntimeEventKind) ->
     return found
 
 
-async def test_events_tell_a_containers_life_from_now_on(rig: Rig) -> None:
+async def test_new_lifecycle_events_arrive_in_order(rig: Rig) -> None:
     """Made, started, died, removed: in order, with id and identity; older ones are not told."""
     async with rig.runtime() as runtime:
         older = await created(runtime, rig.request(rigs.ENDS))
@@ -55,7 +55,7 @@ async def test_events_tell_a_containers_life_from_now_on(rig: Rig) -> None:
         assert all(event.unix_s > 1_000_000_000 for event in told)
 
 
-async def test_two_may_listen_at_once(rig: Rig) -> None:
+async def test_concurrent_listeners_get_the_same_events(rig: Rig) -> None:
     """Every listener hears everything."""
     async with rig.runtime() as runtime, runtime.events() as first, runtime.events() as second:
         await ended(runtime, rig.request(rigs.ENDS))
@@ -95,7 +95,7 @@ async def test_without_a_check_there_is_no_health(rig: Rig) -> None:
         assert found.health is Health.NONE
 
 
-async def test_usage_is_told_for_what_runs(rig: Rig) -> None:
+async def test_usage_is_reported_only_for_running_containers(rig: Rig) -> None:
     """Running containers have memory, processor time and processes; others are left out."""
     async with rig.runtime() as runtime:
         alive = await running(runtime, rig.request())
@@ -196,7 +196,7 @@ async def test_a_cancelled_wait_leaves_nothing(rig: Rig) -> None:
         assert found.exit_code == 137
 
 
-async def test_info_says_what_the_engine_is(rig: Rig) -> None:
+async def test_info_reports_platform_and_live_restore(rig: Rig) -> None:
     """The engine names its platform and that containers outlive it."""
     async with rig.runtime() as runtime:
         await runtime.ping()

@@ -21,7 +21,7 @@ from tests.contract.runtime import rig as rigs
 from tests.contract.runtime.rig import Rig, created, running
 
 
-async def test_missing_fetches_only_what_is_not_here(rig: Rig) -> None:
+async def test_policy_missing_pulls_only_absent_images(rig: Rig) -> None:
     """With policy `missing` an image is fetched once, and then it can be run."""
     async with rig.runtime() as runtime:
         image = ImageOptions(await rig.offer_image())
@@ -35,7 +35,7 @@ async def test_missing_fetches_only_what_is_not_here(rig: Rig) -> None:
         assert found.image_digest == first.image_digest
 
 
-async def test_never_takes_what_is_here_and_refuses_the_rest(rig: Rig) -> None:
+async def test_policy_never_refuses_absent_images(rig: Rig) -> None:
     """With policy `never` nothing is fetched."""
     async with rig.runtime() as runtime:
         here = ImageOptions(rigs.IMAGE, pull_policy=PullPolicy.NEVER)
@@ -58,7 +58,7 @@ async def test_an_image_without_a_health_check_differs_from_a_missing_one(rig: R
             await runtime.read_image_healthcheck("sha256:" + "0" * 64)
 
 
-async def test_always_asks_the_registry(rig: Rig) -> None:
+async def test_policy_always_asks_the_registry(rig: Rig) -> None:
     """With policy `always` the registry is asked, and an equal image is not fetched again."""
     async with rig.runtime() as runtime:
         image = ImageOptions(await rig.offer_image(), pull_policy=PullPolicy.ALWAYS)
@@ -86,7 +86,7 @@ async def test_another_platform_is_refused(rig: Rig) -> None:
         assert refused.kind is RefusalKind.WRONG_PLATFORM
 
 
-async def test_equal_pulls_are_one_and_everybody_hears_of_progress(rig: Rig) -> None:
+async def test_concurrent_pulls_are_merged_and_all_get_progress(rig: Rig) -> None:
     """Five who want the same image all get it; layers and bytes done never exceed the totals."""
     async with rig.runtime() as runtime:
         image = ImageOptions(await rig.offer_image())
@@ -133,7 +133,7 @@ MEMORY = (("device", "tmpfs"), ("o", "size=1m"), ("type", "tmpfs"))
 LARGER = (("device", "tmpfs"), ("o", "size=2m"), ("type", "tmpfs"))
 
 
-async def test_a_volume_without_data_follows_its_options(rig: Rig) -> None:
+async def test_a_volume_without_data_is_recreated_with_new_options(rig: Rig) -> None:
     """Otherwise a node that has one would go on with another share than the rest."""
     async with rig.runtime() as runtime:
         name = rig.name()
@@ -229,7 +229,7 @@ async def test_a_volume_is_removed_when_no_container_mounts_it(rig: Rig) -> None
         assert not await runtime.volume_exists(name)
 
 
-async def test_what_is_stored_is_told_with_who_uses_it(rig: Rig) -> None:
+async def test_storage_is_listed_with_its_users(rig: Rig) -> None:
     """Also what is not dray's; what is used stays, and the rest goes by its name."""
     async with rig.runtime() as runtime:
         name, spare = rig.name(), await rig.offer_image()

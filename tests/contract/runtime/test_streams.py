@@ -78,7 +78,7 @@ async def test_an_attached_container_gets_input_and_its_end(rig: Rig) -> None:
             assert b"".join([data async for _, data in streams.output()]) == bytes(range(256))
 
 
-async def test_logs_tell_the_two_streams_apart(rig: Rig) -> None:
+async def test_logs_distinguish_stdout_from_stderr(rig: Rig) -> None:
     """Standard output and standard error keep their names."""
     async with rig.runtime() as runtime:
         container_id = (await ended(runtime, rig.request(rigs.SPLITS))).container_id
@@ -108,7 +108,7 @@ async def test_follow_can_be_left_at_any_time(rig: Rig) -> None:
         assert found.pid > 0
 
 
-async def test_what_is_gone_or_has_not_run_has_no_logs(rig: Rig) -> None:
+async def test_a_removed_or_unstarted_container_has_no_logs(rig: Rig) -> None:
     """Nothing is yielded, nothing is raised, and following does not wait for a start."""
     async with rig.runtime() as runtime:
         idle = await created(runtime, rig.request())
@@ -160,7 +160,7 @@ async def test_exec_gives_a_terminal_its_size(rig: Rig) -> None:
         assert (found[OUT], status) == (b"43 132\r\n", 0)
 
 
-async def test_exec_of_what_cannot_run_says_so(rig: Rig) -> None:
+async def test_exec_of_a_missing_command_exits_126_or_127(rig: Rig) -> None:
     """A command that does not exist ends with 126 or 127 and words."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request())
@@ -178,7 +178,7 @@ async def test_exec_status_needs_no_reader(rig: Rig) -> None:
             assert await session.exit_code() == 1
 
 
-async def test_exec_wants_a_running_container(rig: Rig) -> None:
+async def test_exec_requires_a_running_container(rig: Rig) -> None:
     """In a container that is gone, or does not run, no command can be run."""
     async with rig.runtime() as runtime:
         idle = await created(runtime, rig.request())
@@ -187,7 +187,7 @@ async def test_exec_wants_a_running_container(rig: Rig) -> None:
                 await _exec(runtime, container_id, ExecRequest(rigs.ENDS.command))
 
 
-async def test_leaving_a_command_leaves_the_container(rig: Rig) -> None:
+async def test_abandoning_an_exec_keeps_the_container_running(rig: Rig) -> None:
     """A command that waits for input is left behind without harm to its container."""
     async with rig.runtime() as runtime:
         container_id = await running(runtime, rig.request())
@@ -213,7 +213,7 @@ async def _chunks(data: bytes, size: int = 50_000) -> AsyncIterator[bytes]:
         yield data[start : start + size]
 
 
-async def test_archives_come_back_as_they_went(rig: Rig) -> None:
+async def test_archives_round_trip_through_a_container(rig: Rig) -> None:
     """A file of a megabyte is unpacked in a container, also a stopped one, and read again."""
     async with rig.runtime() as runtime:
         content = bytes(n % 251 for n in range(MEGABYTE))
@@ -229,7 +229,7 @@ async def test_archives_come_back_as_they_went(rig: Rig) -> None:
             assert data[member.offset_data :][: member.size] == content
 
 
-async def test_reading_may_stop_in_the_middle(rig: Rig) -> None:
+async def test_an_archive_read_can_be_abandoned(rig: Rig) -> None:
     """Who leaves an archive half read gets no trouble."""
     async with rig.runtime() as runtime:
         container_id = await created(runtime, rig.request())
@@ -238,7 +238,7 @@ async def test_reading_may_stop_in_the_middle(rig: Rig) -> None:
             assert await anext(aiter(chunks))
 
 
-async def test_archives_want_a_container_and_a_path(rig: Rig) -> None:
+async def test_archives_of_a_missing_container_or_path_are_not_found(rig: Rig) -> None:
     """What does not exist is not found, whether read or written."""
     async with rig.runtime() as runtime:
         here = await created(runtime, rig.request())
@@ -273,7 +273,7 @@ async def test_a_directory_and_a_file_never_replace_each_other(rig: Rig) -> None
             assert b"kept" in b"".join([chunk async for chunk in chunks])
 
 
-async def test_what_is_no_archive_is_an_invalid_request(rig: Rig) -> None:
+async def test_a_malformed_archive_is_an_invalid_request(rig: Rig) -> None:
     """Junk is the caller's mistake."""
     async with rig.runtime() as runtime:
         container_id = await created(runtime, rig.request())
@@ -311,7 +311,7 @@ def _saved(reference: str, content: bytes) -> tuple[str, bytes]:
     return f"sha256:{image_id}", buffer.getvalue()
 
 
-async def test_an_image_comes_as_an_archive(rig: Rig) -> None:
+async def test_an_image_is_loaded_from_an_archive(rig: Rig) -> None:
     """It is taken once; a pull then finds it, and another one of that name replaces it."""
     reference = "dray-test/loaded:1"
     async with rig.runtime() as runtime:
@@ -356,7 +356,7 @@ async def test_an_archive_without_the_image_is_refused(rig: Rig) -> None:
                 await runtime.load_image("dray-test/meant:1", "sha256:0", _chunks(sent))
 
 
-async def test_an_engine_is_asked_for_an_image_by_an_empty_archive(rig: Rig) -> None:
+async def test_an_empty_archive_checks_whether_the_engine_has_an_image(rig: Rig) -> None:
     """A name that tells the content is enough: another engine's id may be of another kind."""
     reference, other_id = "dray-test/asked:dray-0123456789ab", "sha256:0"
     async with rig.runtime() as runtime:

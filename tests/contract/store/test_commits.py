@@ -40,7 +40,7 @@ async def test_all_operations_have_one_revision(rig: Rig) -> None:
         assert {item.mod_revision for item in listing.items} == {revision}
 
 
-async def test_nothing_done_makes_no_revision(rig: Rig) -> None:
+async def test_a_no_op_transaction_creates_no_revision(rig: Rig) -> None:
     """An empty transaction, or a delete of what does not exist, returns the revision as it is."""
     async with rig.store() as store:
         revision = await commit(store, rig.put("a"))
@@ -49,7 +49,7 @@ async def test_nothing_done_makes_no_revision(rig: Rig) -> None:
         assert (await store.get(rig.key("a"))).revision == revision
 
 
-async def test_create_if_absent(rig: Rig) -> None:
+async def test_create_if_absent_succeeds_once(rig: Rig) -> None:
     """Compared with create revision 0, a key can be made once."""
     async with rig.store() as store:
         txn = Txn((Compare(rig.key("a"), CREATED, NEVER),), (rig.put("a", b"1"),))
@@ -77,7 +77,7 @@ async def test_create_revision_fences_and_mod_revision_does_not(rig: Rig) -> Non
         assert rig.names((await store.list(rig.prefix)).items) == ["a", "leader"]
 
 
-async def test_one_compare_that_fails_stops_all(rig: Rig) -> None:
+async def test_one_failed_compare_aborts_the_transaction(rig: Rig) -> None:
     """Nothing is written; the conflict shows every compared key that exists, once, by key."""
     async with rig.store() as store:
         revision = await commit(store, rig.put("b", b"B"), rig.put("a", b"A"), rig.put("c"))
@@ -95,7 +95,7 @@ async def test_one_compare_that_fails_stops_all(rig: Rig) -> None:
         assert rig.names((await store.list(rig.prefix)).items) == ["a", "b", "c"]
 
 
-async def test_compares_alone_are_a_question(rig: Rig) -> None:
+async def test_a_transaction_without_operations_only_evaluates_compares(rig: Rig) -> None:
     """Without operations a transaction only says whether its compares hold now."""
     async with rig.store() as store:
         revision = await commit(store, rig.put("a"))

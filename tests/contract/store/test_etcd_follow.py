@@ -13,7 +13,7 @@ from dray.scheduler.store.interface import Put, Txn
 from tests.lab.etcd import EtcdCluster
 
 
-def test_servers_with_a_vote_are_known_this_machines_first():
+def test_voting_members_are_listed_with_the_local_one_first():
     """One that learns, or has never started, answers nobody."""
     members = (
         EtcdMember(1, "n1", ("https://10.0.0.1:7405",), client_urls=("https://10.0.0.1:7404",)),

@@ -55,7 +55,7 @@ async def test_revoked_lease_takes_its_keys_in_one_revision(rig: Rig) -> None:
         await store.revoke_lease(other)
 
 
-async def test_lease_that_does_not_exist(rig: Rig) -> None:
+async def test_a_missing_lease_can_be_revoked_but_not_renewed(rig: Rig) -> None:
     """Revoking it is no error, renewing it says that it is lost."""
     async with rig.store() as store:
         lease = await store.grant_lease(LONG_S)
@@ -75,7 +75,7 @@ async def test_lease_without_keys_ends_without_a_revision(rig: Rig) -> None:
         assert (await store.get(rig.key("a"))).revision == revision
 
 
-async def test_lease_that_is_not_renewed_ends(rig: Rig) -> None:
+async def test_an_unrenewed_lease_expires(rig: Rig) -> None:
     """Its keys are deleted after the time to live and not before; every watch sees it."""
     async with rig.store() as store, rig.store() as other:
         lease = await store.grant_lease(TTL_S)

@@ -58,7 +58,7 @@ async def test_list_has_all_keys_of_the_prefix_sorted_and_no_other(rig: Rig) -> 
         assert await store.list(rig.key("nothing")) == ListResult((), revision)
 
 
-async def test_list_of_everything(rig: Rig) -> None:
+async def test_an_empty_prefix_lists_all_keys(rig: Rig) -> None:
     """The empty prefix lists all keys of the store."""
     async with rig.store() as store:
         await commit(store, rig.put("a"))

@@ -29,7 +29,7 @@ async def test_put_and_delete_are_seen(rig: Rig) -> None:
             ]
 
 
-async def test_one_transaction_is_one_answer(rig: Rig) -> None:
+async def test_one_transaction_is_one_watch_response(rig: Rig) -> None:
     """Its changes below the prefix come together, in its order; those outside do not come."""
     async with rig.store() as store:
         await commit(store, rig.put("w/gone"))
@@ -96,7 +96,7 @@ async def _mirror(rig: Rig, store: Store) -> dict[str, Item]:
     return items
 
 
-async def test_more_than_a_message_holds_is_whole(rig: Rig) -> None:
+async def test_changes_larger_than_a_message_arrive_complete(rig: Rig) -> None:
     """Large changes come in order, each in one piece, to a slow reader and to a late one."""
     value = b"v" * 100_000
     async with rig.store() as store:
@@ -215,7 +215,7 @@ async def test_compaction_of_the_future_is_refused(rig: Rig) -> None:
             assert (await following(watch)).revision == revision
 
 
-async def test_watch_from_the_future_is_refused(rig: Rig) -> None:
+async def test_a_watch_from_a_future_revision_is_refused(rig: Rig) -> None:
     """A store that is older than what was seen was restored: silence would be forever."""
     async with rig.store() as store:
         revision = await commit(store, rig.put("a"))

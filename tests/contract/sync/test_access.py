@@ -90,7 +90,7 @@ async def test_a_tenant_has_only_its_own_syncs(remote, https):
 
 
 @pytest.mark.parametrize("lost", ["leadership", "user"])
-async def test_a_loss_just_before_the_transaction_stops_it(remote, https, monkeypatch, lost):
+async def test_losing_leadership_or_the_user_aborts_a_sync_write(remote, https, monkeypatch, lost):
     """The write compares the leader's key and the user's record."""
     fence = replace(FENCE, key=f"{keys.KEY_ROOT}fence")
     async with sync_rig(remote) as rig:

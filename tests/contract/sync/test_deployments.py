@@ -265,7 +265,7 @@ async def test_writes_are_idempotent_and_conditional(remote):
         assert not (await rig.client.list_syncs()).syncs
 
 
-async def test_commands(remote):
+async def test_sync_commands_add_pause_resume_run_list_and_remove(remote):
     """Add, pause, resume, run, list and remove, with the commit in the history."""
     async with sync_rig(remote, has_users=False) as rig:
         commit = (await rig.commit(compose(1)))[:8]

@@ -115,7 +115,7 @@ def plan(snapshot, observed):
 
 
 @pytest.mark.parametrize("door", DOORS)
-async def test_each_condition_holds_through_each_door(door, remote, tmp_path):
+async def test_each_stop_gate_condition_holds_for_each_client(door, remote, tmp_path):
     """A wait has a reason, a stop has an event, and a repair passes."""
     async with sync_rig(remote, has_users=False) as rig:
         made = rig.made

@@ -1,4 +1,4 @@
-"""What users hear who ask for what cannot be. One cluster, every mistake in a table."""
+"""Invalid requests to a running cluster get clear errors."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ WAIT: Final = ("--timeout", "60s")
 
 
 @pytest.mark.timeout(240)
-def test_revert_with_data_and_fork(cluster: Cluster) -> None:
+def test_a_revert_restores_data_and_a_fork_copies_it(cluster: Cluster) -> None:
     """The steps of docs/guides/replication.md."""
 
     def read_words(project: str) -> list[str]:

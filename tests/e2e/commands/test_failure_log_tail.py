@@ -1,4 +1,4 @@
-"""A user who asks why hears what the thing that failed said last."""
+"""Failure reasons include the failed container's last log lines."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ WORDS: Final = {
 
 
 @pytest.mark.timeout(300)
-def test_failures_are_told_with_their_last_words(cluster: Cluster) -> None:
+def test_failures_are_reported_with_their_log_tail(cluster: Cluster) -> None:
     """In the list of tasks, in the explanation and in the events."""
     cluster.up(COMPOSE, "--detach")
     for service, words in WORDS.items():

@@ -28,7 +28,7 @@ print(urllib.request.urlopen(sys.argv[1] + "/cgi-bin/who", timeout=10).read().de
 
 
 @pytest.mark.timeout(300)
-def test_a_port_of_a_container_elsewhere(cluster: Cluster, tmp_path: Path) -> None:
+def test_port_forward_reaches_a_container_on_another_node(cluster: Cluster, tmp_path: Path) -> None:
     """The command prints where it listens, carries connections, and ends well when told to."""
     cluster.up(COMPOSE, "--timeout", "60s")
     here = cluster.lab.host(1)

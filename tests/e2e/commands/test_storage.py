@@ -25,7 +25,7 @@ WAIT: Final = ("--timeout", "60s")
 
 
 @pytest.mark.timeout(300)
-def test_the_life_of_a_volume(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_volume_is_backed_up_restored_moved_and_removed(cluster: Cluster, tmp_path: Path) -> None:
     """It is saved, changed, restored and moved; then it goes, and its service begins again."""
     saved, word = tmp_path / "data.tar", tmp_path / "word"
     cluster.up(COMPOSE, *WAIT)
@@ -61,7 +61,7 @@ def test_the_life_of_a_volume(cluster: Cluster, tmp_path: Path) -> None:
     assert cluster.dray("exec", "shop/db", "ls", "/data") == ""
 
 
-def test_room_is_made_on_all_nodes(cluster: Cluster) -> None:
+def test_prune_frees_space_on_all_nodes(cluster: Cluster) -> None:
     """What a service needs stays where it is, and what goes is told before."""
     cluster.up(COMPOSE, *WAIT)
     for host in cluster.lab.hosts:

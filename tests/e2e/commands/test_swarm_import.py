@@ -41,7 +41,7 @@ PASSWORD: Final = "pa$$ word\n"
 
 
 @pytest.mark.timeout(400)
-def test_a_stack_moves_under_requests(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_a_stack_migrates_without_a_failed_request(lab_factory: LabFactory, tmp_path: Path) -> None:
     """No request fails, and the database goes on with its data and its password.
 
     So it does in the Swarm, when dray could not run it.

@@ -1,4 +1,4 @@
-"""The screen leads to what is wrong, into its container, and back to what worked."""
+"""The TUI leads to a failing task, opens its shell, and reverts its service."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def _is_task_selected(text: str) -> bool:
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("size", [(80, 24), (200, 50)], ids="{0[0]}x{0[1]}".format)
-def test_from_the_start_to_the_shell_of_a_failing_task_and_to_the_revision_that_worked(
+def test_keys_open_a_failing_tasks_shell_and_revert_its_service(
     cluster: Cluster, size: tuple[int, int]
 ) -> None:
     """All of it in one pane of tmux, with keys alone."""

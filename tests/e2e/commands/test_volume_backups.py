@@ -56,7 +56,9 @@ def fail(cluster: Cluster, *arguments: str) -> str:
 
 
 @pytest.mark.timeout(400)
-def test_the_life_of_a_backup(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_volume_and_a_bind_mount_are_backed_up_and_restored_together(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """A volume and a bind mount of one service are saved together, and return together."""
     passphrase, wrong = tmp_path / "passphrase", tmp_path / "wrong"
     passphrase.write_text("correct horse battery\r\n")

@@ -18,7 +18,9 @@ VALUE: Final = "v" * 30_000
 
 
 @pytest.mark.timeout(300)
-def test_a_full_disk_under_an_etcd_is_told(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_a_full_disk_of_one_etcd_member_is_reported(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """One of three servers cannot say it: the node beside it does. With room it is as before."""
     lab = lab_factory(3)
     full = lab.hosts[-1]
@@ -61,7 +63,7 @@ def problems(cluster: Cluster, member: Member) -> list[str]:
 
 
 @pytest.mark.timeout(300)
-def test_a_full_disk_under_the_only_etcd_is_told(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_a_full_disk_of_the_only_etcd_is_reported(lab_factory: LabFactory, tmp_path: Path) -> None:
     """Nobody leads then: the scheduler says it of its own machine, also after a restart of it."""
     lab = lab_factory(1)
     (host,) = lab.hosts

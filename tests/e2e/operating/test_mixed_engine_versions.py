@@ -51,7 +51,7 @@ echo "asked $asked"
 
 
 @pytest.mark.timeout(900)  # the first run on a machine makes the roots
-def test_three_generations_are_one_cluster(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_three_engine_generations_form_one_cluster(lab_factory: LabFactory, tmp_path: Path) -> None:
     """Every container reaches every other one by each way, also after each kind of renewal."""
     kinds = ("bookworm", "trixie", releases.newest())
     # One engine ends its containers with itself, as engines do that nobody has configured.

@@ -13,7 +13,7 @@ from tests.lab.wait import wait_for
 
 
 @pytest.mark.timeout(600)
-def test_workers_behind_two_routers(lab_factory):
+def test_workers_behind_two_nats_connect_directly_or_by_relay(lab_factory):
     """Two sites with the same private range: relayed, direct, relayed again, and gone."""
     lab = lab_factory(3)
     manager, home, office = lab.hosts

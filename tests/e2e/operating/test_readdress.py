@@ -22,7 +22,7 @@ services:
 
 
 @pytest.mark.timeout(300)
-def test_all_machines_get_new_addresses(lab_factory: LabFactory) -> None:
+def test_the_cluster_recovers_after_all_addresses_change(lab_factory: LabFactory) -> None:
     """One command on each brings the cluster back, with the containers that it had."""
     lab = lab_factory(3)
     first, second, third = lab.hosts
@@ -50,7 +50,7 @@ def test_all_machines_get_new_addresses(lab_factory: LabFactory) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_one_of_two_managers_gets_a_new_address(lab_factory: LabFactory) -> None:
+def test_two_managers_regain_quorum_after_one_is_readdressed(lab_factory: LabFactory) -> None:
     """Neither can decide anything alone, and one command on that machine joins them again."""
     lab = lab_factory(2)
     first, second = lab.hosts

@@ -103,7 +103,9 @@ class Renewals:
 
 
 @pytest.mark.timeout(600 + RENEWALS * LIFE_S)
-def test_nobody_notices_renewals(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_certificate_renewals_interrupt_no_requests_or_streams(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """Requests go on, logs and a command stay open; first with one authority, then with another."""
     lab = lab_factory(3)
     first = lab.hosts[0]

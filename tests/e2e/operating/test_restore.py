@@ -24,7 +24,7 @@ KEPT: Final = "/var/lib/dray/manager/etcd.before-join"
 
 
 @pytest.mark.timeout(400)
-def test_the_other_manager_joins_again(lab_factory: LabFactory) -> None:
+def test_the_other_manager_rejoins_after_a_restore(lab_factory: LabFactory) -> None:
     """Its etcd forgets what the restored cluster has never seen; containers go on."""
     lab = lab_factory(2)
     first, second = lab.hosts

@@ -8,7 +8,7 @@ from tests.differential.scenario import load_scenarios
 
 
 @pytest.mark.timeout(600)
-def test_quick_scenarios(cluster):
+def test_quick_scenarios_match_docker_compose(cluster):
     """None has an undeclared or silent difference."""
     scenarios = [scenario for scenario in load_scenarios() if scenario.quick]
     assert scenarios

@@ -1,4 +1,4 @@
-"""What Docker does on one machine and a cluster in its own way has the same effect."""
+"""Single-host Compose features have the same effect on a cluster."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ volumes: {data: }
 
 
 @pytest.mark.timeout(300)
-def test_a_file_of_one_machine(cluster: Cluster) -> None:
+def test_shared_namespaces_volumes_and_pre_start_work_as_in_compose(cluster: Cluster) -> None:
     """Namespaces and data are shared as the file says, and steps of `pre_start` come first."""
     lab = cluster.lab
     cluster.up(COMPOSE, "--timeout", "60s")

@@ -45,7 +45,7 @@ SERVICES: Final = ("docker", "service", "ls", "--format", "{{.Name}} {{.Replicas
 
 
 @pytest.mark.timeout(600)
-def test_a_task_that_mounts_the_socket(lab_factory: LabFactory) -> None:
+def test_a_task_with_the_docker_socket_sees_the_cluster(lab_factory: LabFactory) -> None:
     """On a machine where nobody is logged in, also after the API's process was killed."""
     program = shutil.which("docker")
     assert program is not None

@@ -43,7 +43,7 @@ def _is_working(container: Any) -> bool:
 
 
 @pytest.mark.timeout(240)
-def test_work_in_flight_is_finished(cluster: Cluster) -> None:
+def test_a_removed_replica_finishes_its_requests(cluster: Cluster) -> None:
     """A replica that is to go answers first what it was asked, though its program would not."""
     hosts = list(cluster.lab.hosts)
     with ThreadPoolExecutor(REQUESTS_MAX) as pool:

@@ -88,7 +88,7 @@ def wait_for_page(expected, host, address, port=80, *, pid=0):
 
 
 @pytest.mark.timeout(300)
-def test_published_ports(cluster):
+def test_published_ports_answer_on_ipv6(cluster):
     """They reach a program that listens on IPv4 only, also without the daemon."""
     first, second = cluster.lab.hosts
     with uplink_addresses(cluster.lab.hosts):
@@ -114,7 +114,7 @@ def test_published_ports(cluster):
 
 
 @pytest.mark.timeout(300)
-def test_containers(cluster):
+def test_containers_reach_their_networks_over_ipv6(cluster):
     """They find and reach those that share a network, and the outside unless it is internal."""
     first, second = cluster.lab.hosts
     with uplink_addresses(cluster.lab.hosts):

@@ -43,7 +43,7 @@ def runs_of(cluster: Cluster, service: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.timeout(300)
-def test_jobs(cluster: Cluster) -> None:
+def test_job_runs_return_their_output_and_keep_it(cluster: Cluster) -> None:
     """Their output comes to who runs them, and stays when their containers are gone."""
     cluster.up(COMPOSE)
     status, out, err = cluster.try_dray(

@@ -33,7 +33,7 @@ services:
 
 
 @pytest.mark.timeout(300)
-def test_the_first_release_is_found_after_three_deploys(cluster: Cluster) -> None:
+def test_logs_of_the_first_release_survive_three_deploys(cluster: Cluster) -> None:
     """Also on a node that has no task of the service any more, after its daemon restarted."""
     first, second = cluster.lab.hosts
 

@@ -56,7 +56,7 @@ def told(host: Host) -> Counter[str]:
 
 
 @pytest.mark.timeout(300)
-def test_names_while_the_daemon_is_away(cluster: Cluster) -> None:
+def test_names_resolve_while_the_daemon_is_down(cluster: Cluster) -> None:
     """A killed daemon, then a stopped one: no name is missing at any moment."""
     second = cluster.lab.host(2)
     cluster.up(COMPOSE, "--timeout", "60s")

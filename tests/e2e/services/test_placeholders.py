@@ -56,7 +56,7 @@ def _volumes(hosts: list[Host]) -> set[str]:
 
 
 @pytest.mark.timeout(240)
-def test_each_replica_has_its_own(cluster: Cluster, tmp_path: Path) -> None:
+def test_placeholders_expand_per_replica(cluster: Cluster, tmp_path: Path) -> None:
     """Host name, variables, config and volume; an update finds each replica's data again."""
     hosts = list(cluster.lab.hosts)
     cluster.up(COMPOSE, "--timeout", "60s")

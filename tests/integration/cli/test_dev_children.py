@@ -57,7 +57,7 @@ def _waiting(path: Path, name: str, ready_after: int) -> Program:
     )
 
 
-async def test_a_child_that_ends_is_started_again(tmp_path: Path) -> None:
+async def test_an_exited_child_is_restarted(tmp_path: Path) -> None:
     """A killed process has a successor, and the person is told."""
     told: list[str] = []
     path = tmp_path / "told"
@@ -75,7 +75,7 @@ async def test_a_child_that_ends_is_started_again(tmp_path: Path) -> None:
     assert [line.split()[0] for line in await _lines(path)] == ["start", "start", "end"]
 
 
-async def test_children_end_in_reverse(tmp_path: Path) -> None:
+async def test_children_stop_in_reverse_start_order(tmp_path: Path) -> None:
     """What was started last ends first."""
     path = tmp_path / "told"
     programs = [_waiting(path, "a", 1), _waiting(path, "b", 2)]
@@ -98,7 +98,7 @@ async def test_a_child_that_never_gets_ready_says_why(tmp_path: Path) -> None:
     await supervisor.stop_all()
 
 
-async def test_a_child_that_keeps_ending_is_given_up(tmp_path: Path) -> None:
+async def test_a_crash_looping_child_is_given_up(tmp_path: Path) -> None:
     """Five ends in a minute are enough."""
 
     async def at_once() -> bool:

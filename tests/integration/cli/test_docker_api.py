@@ -26,7 +26,7 @@ def columns(text: str, *numbers: int) -> list[list[str]]:
     return [[line.split()[number] for number in numbers] for line in text.splitlines()[1:]]
 
 
-async def test_what_docker_shows_of_a_cluster(schedulers: Schedulers, tmp_path: Path) -> None:
+async def test_docker_shows_a_project_as_a_stack(schedulers: Schedulers, tmp_path: Path) -> None:
     """A project is a stack, its services and tasks are there, and this machine is a node."""
     async with served(schedulers, tmp_path) as made:
         await made.run(*DRAY, "up", "-p", "shop", "--timeout", "20s")
@@ -50,7 +50,7 @@ async def test_what_docker_shows_of_a_cluster(schedulers: Schedulers, tmp_path: 
         assert (code, text) == (1, "no such service: nothing\n")
 
 
-async def test_dockers_python_package(schedulers: Schedulers, tmp_path: Path) -> None:
+async def test_the_docker_sdk_lists_cluster_objects(schedulers: Schedulers, tmp_path: Path) -> None:
     """`docker.from_env()` finds services, tasks, nodes, secrets and the engine's own things."""
 
     def look(environment: dict[str, str]) -> None:
@@ -106,7 +106,9 @@ async def test_a_stack_is_deployed_changed_and_removed(
             assert columns(await made.run("docker", "service", "ls"), 1) == []
 
 
-async def test_services_without_a_stack(schedulers: Schedulers, tmp_path: Path) -> None:
+async def test_standalone_objects_are_created_and_protected_while_in_use(
+    schedulers: Schedulers, tmp_path: Path
+) -> None:
     """Networks, secrets and services are made one by one, and refused to go while in use."""
     async with served(schedulers, tmp_path) as made:
         await made.run("docker", "network", "create", "-d", "overlay", "net")
@@ -143,7 +145,7 @@ async def test_services_without_a_stack(schedulers: Schedulers, tmp_path: Path) 
         assert node.record.labels == (("a", "b"),)
 
 
-async def test_who_has_read_enough_ends_the_stream_in_the_cluster(
+async def test_a_client_disconnect_ends_the_schedulers_log_stream(
     schedulers: Schedulers, tmp_path: Path
 ) -> None:
     """Ctrl-C in `docker service logs -f` ends the scheduler's call, too."""

@@ -39,7 +39,7 @@ def number(text: str) -> tuple[int, ...]:
     return tuple(map(int, found.groups()))
 
 
-def test_the_page_asks_for_what_the_code_asks_for() -> None:
+def test_documented_minimum_versions_match_the_code() -> None:
     """Oldest versions are those of the code, and the oldest ones are tested."""
     needed = rows("Requirements")
     project = tomllib.loads((releases.CHECKOUT / "pyproject.toml").read_text())["project"]

@@ -24,7 +24,7 @@ print(*sorted(list_interface_addresses()))
 """
 
 
-def test_the_route_to_the_manager_decides() -> None:
+def test_the_source_address_comes_from_the_route_to_the_manager() -> None:
     """Not the default route; loopback and IPv6 addresses of managers are skipped."""
     script = 'ip -batch - && exec "$0" -c "$1"'
     argv = ["unshare", "--net", "sh", "-c", script, sys.executable, PROGRAM]

@@ -8,7 +8,7 @@ from tests.e2e.hosts import machines
 
 
 @pytest.mark.timeout(300)
-def test_init_without_wireguard(lab_factory):
+def test_init_without_wireguard_succeeds_with_a_warning(lab_factory):
     """A script for an earlier release does not install `wg`; it gets a cluster and a warning."""
     lab = lab_factory(1)
     host = lab.host(1)

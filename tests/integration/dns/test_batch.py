@@ -67,7 +67,7 @@ def rig() -> Iterator[Rig]:
         yield Rig(batch, bound)
 
 
-def test_each_gets_its_own(rig: Rig) -> None:
+def test_each_client_gets_its_own_cached_answer(rig: Rig) -> None:
     """Clients get answers from their own tables, with the ids they sent, variants in turn."""
     rig.ready(KNOWN, b"q", b"one", b"two")
     rig.ready(OTHER, b"q", b"a longer answer than the query")
@@ -82,7 +82,7 @@ def test_each_gets_its_own(rig: Rig) -> None:
     assert rig.missed == []
 
 
-def test_what_is_missed_is_handed_on_in_between(rig: Rig) -> None:
+def test_cache_misses_are_passed_on_in_order(rig: Rig) -> None:
     """Unknown queries and clients are handed on whole, answers before and after them are sent."""
     rig.ready(KNOWN, b"q", b"ready")
     with rig.client(KNOWN) as known, rig.client(UNKNOWN) as unknown:
@@ -98,7 +98,7 @@ def test_what_is_missed_is_handed_on_in_between(rig: Rig) -> None:
     assert (rig.counts.received, rig.counts.ready) == (6, 3)
 
 
-def test_more_than_at_once(rig: Rig) -> None:
+def test_queries_beyond_the_batch_size_wait_for_the_next_batch(rig: Rig) -> None:
     """A turn ends after `BATCH_DATAGRAMS_MAX`; what is left is there for the next one, whole."""
     queries = [b"a query, number %d" % number for number in range(BATCH_DATAGRAMS_MAX + 3)]
     for query in queries:
@@ -114,7 +114,7 @@ def test_more_than_at_once(rig: Rig) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 2, QUERY_BYTES_MAX, QUERY_BYTES_MAX + 1, 60_000])
-def test_odd_sizes(rig: Rig, size: int) -> None:
+def test_odd_sized_datagrams_do_not_affect_their_neighbours(rig: Rig, size: int) -> None:
     """What is no query is handed on, cut to the limit, and its neighbours are not touched."""
     rig.ready(KNOWN, b"q", b"ready")
     odd = bytes(itertools.islice(itertools.cycle(range(256)), size))
@@ -128,7 +128,7 @@ def test_odd_sizes(rig: Rig, size: int) -> None:
         assert known.recv(99) == b"02ready"
 
 
-def test_what_the_kernel_does_not_take_is_counted(rig: Rig) -> None:
+def test_failed_sends_are_counted(rig: Rig) -> None:
     """Each answer that cannot be sent counts, and the others are tried all the same."""
     rig.ready(KNOWN, b"q", b"ready")
     with rig.client(KNOWN) as known:
@@ -140,7 +140,7 @@ def test_what_the_kernel_does_not_take_is_counted(rig: Rig) -> None:
     assert (rig.counts.received, rig.counts.unsent) == (3, 3)
 
 
-def test_nothing_there(rig: Rig) -> None:
+def test_an_empty_socket_gives_an_empty_batch(rig: Rig) -> None:
     """A look that finds nothing does nothing."""
     assert rig.batch.answer_pending_queries(rig.bound, rig.tables, _never, rig.counts) == 0
     assert rig.counts == ServerCounts()

@@ -103,7 +103,7 @@ async def output(conf: Path, command: str) -> list[str]:
     return told.decode().splitlines()
 
 
-async def test_glibc(conf: Path) -> None:
+async def test_glibc_resolves_cluster_and_external_names(conf: Path) -> None:
     """Short and full names, slots, aliases with dots, reverse names, and names of others."""
     async with a_server():
         for name in ("web", "web.shop", "web.shop.dray.internal", "tasks.web"):
@@ -123,7 +123,7 @@ async def test_glibc(conf: Path) -> None:
         assert await output(conf, "getent ahosts no.shop.dray.internal") == []
 
 
-async def test_busybox(conf: Path) -> None:
+async def test_busybox_resolves_cluster_names(conf: Path) -> None:
     """A resolver of its own agrees, with both families asked for."""
     async with a_server():
         lines = await output(conf, "busybox nslookup 1.web.shop.dray.internal")
@@ -131,7 +131,7 @@ async def test_busybox(conf: Path) -> None:
         assert [line for line in lines if "10.192.0.1" in line]
 
 
-async def test_musl(conf: Path, with_musl: Path) -> None:
+async def test_musl_resolves_cluster_and_external_names(conf: Path, with_musl: Path) -> None:
     """Names of the cluster, and of others: slow ones, and ones with more than a datagram holds."""
     async with a_server() as upstream:
         assert await output(conf, f"{with_musl} 1.web") == ["10.192.0.1"]
@@ -147,7 +147,9 @@ async def test_musl(conf: Path, with_musl: Path) -> None:
 
 
 @pytest.mark.parametrize("conf", [OTHER], indirect=True)
-async def test_a_service_with_servers_of_its_own(conf: Path, with_musl: Path) -> None:
+async def test_a_services_own_dns_servers_get_only_external_names(
+    conf: Path, with_musl: Path
+) -> None:
     """They are asked for names of others, and the node for those of the cluster."""
     asker = replace(SHOP, has_servers=True)
     async with a_server(asker), an_upstream(host=OTHER, port=53) as other:

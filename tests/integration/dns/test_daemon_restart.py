@@ -151,7 +151,7 @@ async def leave(folder: Path) -> None:
     await asyncio.to_thread((folder / "clients" / "veth0").rmdir)
 
 
-async def test_every_query_is_answered(folder: Path) -> None:
+async def test_every_query_is_answered_across_daemon_restarts(folder: Path) -> None:
     """Through a kill, a clean stop, and starts that take their time to learn what there is."""
     daemon, first = await a_daemon(folder, 1)
     async with asking() as asker:
@@ -171,7 +171,7 @@ async def test_every_query_is_answered(folder: Path) -> None:
     await gone(first)
 
 
-async def test_it_ends_when_nobody_can_ask(folder: Path) -> None:
+async def test_the_server_exits_when_no_container_is_left(folder: Path) -> None:
     """Where no container is left, so is no server, and its address is free for another daemon."""
     daemon, server = await a_daemon(folder, 1)
     daemon.kill()
@@ -182,7 +182,7 @@ async def test_it_ends_when_nobody_can_ask(folder: Path) -> None:
     assert not await asyncio.to_thread((folder / "run" / "names").exists)
 
 
-async def test_one_that_hangs_is_replaced(folder: Path) -> None:
+async def test_a_hanging_server_is_replaced(folder: Path) -> None:
     """A server that does not answer the next daemon is ended by it."""
     daemon, server = await a_daemon(folder, 1)
     daemon.kill()

@@ -115,7 +115,7 @@ async def a_server(
             running.cancel()
 
 
-async def test_names_of_the_cluster() -> None:
+async def test_cluster_names_resolve_per_client_over_udp_and_tcp() -> None:
     """Each client gets its own view over UDP and TCP; the second time from the ready answers."""
     async with a_server() as rig:
         everybody = ["10.192.0.1", "10.192.0.2", "10.192.0.3"]
@@ -128,7 +128,7 @@ async def test_names_of_the_cluster() -> None:
         assert rig.server.counts.resolved == 3
 
 
-async def test_queries_by_ipv6() -> None:
+async def test_queries_over_ipv6_get_the_same_answers() -> None:
     """Where datagrams come one by one, they get the same answers, ready ones too."""
     world = World()
     world.web(1)
@@ -163,7 +163,9 @@ async def test_a_change_is_answered_at_once() -> None:
         assert await rig.addresses("web") == ["10.192.0.9"]
 
 
-async def test_queries_come_between_two_pieces_of_work(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queries_are_answered_between_background_work_items(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """What arrives during one is answered before the next, also when that makes answers anew."""
     async with a_server() as rig:
         assert await rig.addresses("web")
@@ -193,7 +195,7 @@ async def test_queries_come_between_two_pieces_of_work(monkeypatch: pytest.Monke
             assert received == [3]
 
 
-async def test_what_was_asked_for_is_made_anew_before_it_is_asked_for_again() -> None:
+async def test_requested_answers_are_refreshed_after_a_change() -> None:
     """After a change the next answer is ready; one that nobody asked for is not made twice."""
     async with a_server() as rig:
         counts = rig.server.counts
@@ -211,7 +213,7 @@ async def test_what_was_asked_for_is_made_anew_before_it_is_asked_for_again() ->
         assert (counts.resolved, counts.ready) == (2, 1)
 
 
-async def test_many_changes_at_once() -> None:
+async def test_too_many_changes_reload_the_whole_view() -> None:
     """A view with more changes than it can tell is taken over whole, what is gone included."""
     async with a_server() as rig:
         services = [ServiceKey("shop", f"s{number}") for number in range(300)]
@@ -229,7 +231,7 @@ async def test_many_changes_at_once() -> None:
         assert await rig.addresses("s299") == ["10.192.0.8"]
 
 
-async def test_clients_spread() -> None:
+async def test_consecutive_answers_rotate_their_addresses() -> None:
     """Consecutive answers begin with different addresses, each as often as any other."""
     async with a_server() as rig:
         firsts = [next(iter(texts(await rig.ask("web")))) for _ in range(31)]
@@ -237,7 +239,7 @@ async def test_clients_spread() -> None:
         assert counts == [10, 10, 10]
 
 
-async def test_truncation_and_tcp() -> None:
+async def test_a_large_answer_is_truncated_on_udp_and_complete_on_tcp() -> None:
     """An answer that is too large says so over UDP, and is whole over TCP."""
     async with a_server() as rig:
         rig.world.web(*range(1, 251))
@@ -250,7 +252,7 @@ async def test_truncation_and_tcp() -> None:
         assert len(list(texts(whole))) == 250
 
 
-async def test_service_records() -> None:
+async def test_srv_answers_include_target_addresses() -> None:
     """Service records come with the addresses of their targets."""
     async with a_server() as rig:
         rig.world.publish(
@@ -262,7 +264,7 @@ async def test_service_records() -> None:
         assert answer.additional[0][0].to_text() == "10.192.0.1"
 
 
-async def test_clients_change() -> None:
+async def test_a_reassigned_client_address_gets_no_stale_answers() -> None:
     """Who asks from an address can change at any time; ready answers of before are not used."""
     async with a_server() as rig:
         assert len(await rig.addresses("web")) == 3
@@ -272,7 +274,7 @@ async def test_clients_change() -> None:
         assert len(await rig.addresses("web.shop.dray.internal")) == 3
 
 
-async def test_forwarding() -> None:
+async def test_external_names_are_forwarded_once_and_cached() -> None:
     """Other names are asked upstream once, kept, and told with the time that is left."""
     async with an_upstream() as upstream, a_server(upstream) as rig:
         assert await rig.addresses("www.Example.com") == ["192.0.2.200"]
@@ -290,7 +292,7 @@ async def test_forwarding() -> None:
         assert list(texts(over_tcp)) == ["192.0.2.200"]
 
 
-async def test_what_is_not_there_upstream() -> None:
+async def test_an_upstream_nxdomain_is_cached() -> None:
     """A name that the upstream does not have is not asked again for as long as it says."""
     async with an_upstream() as upstream, a_server(upstream) as rig:
         upstream.is_missing = True
@@ -314,7 +316,7 @@ async def test_a_local_name_wins_over_a_forwarded_one() -> None:
 
 
 @pytest.mark.parametrize("manner", [Manner.SILENT, Manner.FAILS, Manner.ONLY_LIES])
-async def test_a_bad_upstream_beside_a_good_one(manner: Manner) -> None:
+async def test_names_resolve_while_one_upstream_works(manner: Manner) -> None:
     """While one server answers, names resolve; a bad one costs the first question a moment."""
     async with (
         an_upstream(manner) as bad,
@@ -329,7 +331,7 @@ async def test_a_bad_upstream_beside_a_good_one(manner: Manner) -> None:
             assert 0 in later  # asked last, and so not at all while the other one is quick
 
 
-async def test_a_lying_upstream() -> None:
+async def test_mismatched_upstream_responses_are_ignored() -> None:
     """Wrong ids, other questions and cut messages are passed over; the right answer is taken."""
     async with an_upstream(Manner.LIES_FIRST) as upstream, a_server(upstream) as rig:
         assert await rig.addresses("www.example") == ["192.0.2.200"]
@@ -337,14 +339,14 @@ async def test_a_lying_upstream() -> None:
         assert rig.server.forwarder.counts.forged >= 4
 
 
-async def test_truncated_upstream() -> None:
+async def test_a_truncated_upstream_answer_is_retried_over_tcp() -> None:
     """What an upstream cuts is asked for again over TCP."""
     async with an_upstream(Manner.TRUNCATES) as upstream, a_server(upstream) as rig:
         assert await rig.addresses("www.example") == ["192.0.2.200"]
         assert upstream.asked_tcp >= 1
 
 
-async def test_nobody_upstream() -> None:
+async def test_no_working_upstream_gives_a_quick_servfail() -> None:
     """A server that refuses, or none at all, gives a quick SERVFAIL; the cluster's names stay."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as closed:
         closed.bind(("127.0.0.1", 0))
@@ -356,7 +358,7 @@ async def test_nobody_upstream() -> None:
             assert len(await rig.addresses("web")) == 3
 
 
-async def test_an_answer_that_has_run_out_serves_while_upstream_is_dead() -> None:
+async def test_a_stale_answer_is_served_while_upstreams_are_down() -> None:
     """A name that was known lately still resolves when no server answers."""
     async with an_upstream() as upstream, a_server(upstream) as rig:
         upstream.ttl_s = 1
@@ -370,7 +372,7 @@ async def test_an_answer_that_has_run_out_serves_while_upstream_is_dead() -> Non
         assert answer.answer[0].ttl == 1
 
 
-async def test_a_loop_is_found() -> None:
+async def test_a_forwarding_loop_is_detected() -> None:
     """A server that leads back to us is found out and not asked; the good one beside it is."""
     async with an_upstream() as good, a_server() as rig:
         loop = rig.where
@@ -382,7 +384,7 @@ async def test_a_loop_is_found() -> None:
         assert await rig.addresses("www.example") == ["192.0.2.200"]
 
 
-async def test_waits_are_shared_and_bounded() -> None:
+async def test_identical_upstream_queries_are_merged_and_limited() -> None:
     """Equal questions are asked once; who asks too much at once is told so, others are served."""
     async with (
         an_upstream(Manner.HOLDS) as upstream,
@@ -406,7 +408,7 @@ async def test_waits_are_shared_and_bounded() -> None:
 
 
 @pytest.mark.parametrize("host", ["127.0.83.1", "::1"])
-def test_clients_have_their_sockets(host: str) -> None:
+def test_each_client_sticks_to_one_socket(host: str) -> None:
     """All that one client sends arrives at one socket, whatever its port; clients are spread."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     clients = [host] if ":" in host else [f"127.0.83.{number}" for number in range(20, 60)]
@@ -428,7 +430,7 @@ def test_clients_have_their_sockets(host: str) -> None:
     assert len(clients) == 1 or sum(map(bool, senders)) >= 8
 
 
-async def test_a_flood_from_one_client() -> None:
+async def test_a_flooding_client_does_not_starve_another() -> None:
     """While one client floods the server, another one's every query is answered soon."""
     async with a_server(rates=(50.0, 100.0)) as rig:
         loop = asyncio.get_running_loop()
@@ -470,7 +472,7 @@ async def test_a_flood_from_one_client() -> None:
     ],
     ids=["nothing", "short", "an answer", "junk", "pointers", "oversized"],
 )
-async def test_bad_datagrams(data: bytes, is_answered: bool) -> None:
+async def test_malformed_datagrams_do_not_break_the_server(data: bytes, is_answered: bool) -> None:
     """Junk gets a code or silence, and the next good query its answer."""
     async with a_server() as rig:
         loop = asyncio.get_running_loop()
@@ -486,7 +488,7 @@ async def test_bad_datagrams(data: bytes, is_answered: bool) -> None:
             assert code in (dns.rcode.FORMERR, dns.rcode.NOTIMP)
 
 
-async def test_bad_streams() -> None:
+async def test_broken_idle_and_oversized_tcp_connections_are_closed() -> None:
     """Connections that break off, idle or send too much are closed; others are served."""
     async with a_server() as rig:
         loop = asyncio.get_running_loop()
@@ -517,7 +519,7 @@ async def test_connections_are_bounded() -> None:
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_DGRAM, socket.SOCK_STREAM])
-async def test_a_taken_address(kind: socket.SocketKind) -> None:
+async def test_a_busy_address_is_refused_with_a_hint(kind: socket.SocketKind) -> None:
     """An address that another server has is refused by name, with the next step."""
     with socket.socket(socket.AF_INET, kind) as other:
         other.bind((HOST, 0))
@@ -528,7 +530,7 @@ async def test_a_taken_address(kind: socket.SocketKind) -> None:
             await a_bare_server(taken).run()
 
 
-async def test_no_second_daemon() -> None:
+async def test_a_second_server_on_the_same_address_is_refused() -> None:
     """A second server at the address of a running one is refused, and takes no query from it."""
     async with a_server() as rig:
         with pytest.raises(Unavailable):

@@ -89,7 +89,7 @@ def conf(tmp_path: Path) -> Path:
     return path
 
 
-async def test_it_follows_gossip(conf: Path) -> None:
+async def test_answers_follow_gossip_changes(conf: Path) -> None:
     """A change that gossip learns of is in the answers at once; clients are told at any time."""
     world = World()
     world.web(1)
@@ -111,7 +111,7 @@ async def test_it_follows_gossip(conf: Path) -> None:
     assert service.addresses() == ()
 
 
-async def test_a_busy_agent_delays_nobody(conf: Path) -> None:
+async def test_a_blocked_agent_does_not_delay_answers(conf: Path) -> None:
     """While the agent's loop is blocked the server answers."""
     world = World()
     world.web(1)
@@ -139,7 +139,7 @@ async def test_a_busy_agent_delays_nobody(conf: Path) -> None:
         assert list(texts(dns.message.from_wire(await asking))) == ["10.192.0.1"]
 
 
-async def test_it_starts_again(conf: Path) -> None:
+async def test_a_cancelled_service_can_be_run_again(conf: Path) -> None:
     """After it was cancelled it can be run again, with the clients that it was told of."""
     world = World()
     world.web(1)
@@ -224,7 +224,7 @@ async def test_a_server_ends_with_its_parent() -> None:
             await asyncio.sleep(LOOK_AGAIN_S)
 
 
-async def test_a_taken_address(conf: Path) -> None:
+async def test_a_busy_address_is_a_retryable_error(conf: Path) -> None:
     """When its address is taken, `run` says which, as an error that is worth another try."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as other:
         other.bind((HOST, 0))
@@ -235,7 +235,7 @@ async def test_a_taken_address(conf: Path) -> None:
     assert raised.value.retryable
 
 
-async def test_faults_of_upstreams(conf: Path) -> None:
+async def test_having_no_upstream_is_a_fault(conf: Path) -> None:
     """No server to ask is a fault with its next step, until the machine's file names one."""
     service = a_service(Source(World()), conf=conf)
     async with running(service):
@@ -247,7 +247,7 @@ async def test_faults_of_upstreams(conf: Path) -> None:
         await until(lambda: service.problems() == ())
 
 
-async def test_explanations(conf: Path) -> None:
+async def test_an_explanation_lists_records_endpoints_and_reasons(conf: Path) -> None:
     """An explanation names the records, each endpoint with the reason, and where it comes from."""
     world = World()
     world.publish(
@@ -286,7 +286,7 @@ async def test_explanations(conf: Path) -> None:
                 await service.explain(query)
 
 
-async def test_explanation_of_the_last_resort(conf: Path) -> None:
+async def test_an_explanation_says_when_unready_endpoints_are_served(conf: Path) -> None:
     """With nothing ready an explanation says that the last known endpoints are served."""
     world = World()
     world.publish("b", WEB, an_endpoint(1, "10.192.0.1", health=Health.UNHEALTHY))

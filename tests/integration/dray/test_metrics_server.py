@@ -43,7 +43,7 @@ def test_metrics_are_made_by_the_first_request() -> None:
     again.stop()
 
 
-def test_all_addresses_are_those_of_ipv4_too() -> None:
+def test_the_ipv6_wildcard_also_listens_on_ipv4() -> None:
     """`[::]` is what people write for everything."""
     [port] = free_ports(1)
     server = MetricsServer(_Metrics, HostPort("::", port))

@@ -147,7 +147,7 @@ async def test_mutual_tls_works(pki: _Pki, host: str) -> None:
 
 
 @pytest.mark.parametrize("who", ["foreign", "old", "doubting"])
-async def test_a_wrong_certificate_gets_nowhere(pki: _Pki, who: str) -> None:
+async def test_a_wrong_certificate_is_rejected(pki: _Pki, who: str) -> None:
     """A certificate of another authority, an expired one, or an unknown server end the call."""
     async with (
         _serving(_local(pki.server)) as address,
@@ -158,7 +158,7 @@ async def test_a_wrong_certificate_gets_nowhere(pki: _Pki, who: str) -> None:
         assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-async def test_no_certificate_gets_nowhere(pki: _Pki) -> None:
+async def test_a_client_without_a_certificate_is_rejected(pki: _Pki) -> None:
     """Neither plain text nor TLS without a client certificate reaches a server with TLS."""
     async with _serving(_local(pki.server)) as address:
         anonymous = grpc.ssl_channel_credentials(pki.server.ca)
@@ -245,7 +245,7 @@ async def _end_of_silent_stream(
     raise AssertionError("the stream ended by itself")
 
 
-async def test_asking_often_does_not_end_a_silent_stream() -> None:
+async def test_frequent_keepalive_pings_do_not_close_an_idle_stream() -> None:
     """Our servers bear pings at five times our rate, where a server without our options cuts it.
 
     The cut comes with the third or fourth ping too many: at 1.1 s each after 3.3 s, at a channel's

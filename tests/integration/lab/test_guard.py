@@ -1,4 +1,4 @@
-"""The guard ends containers in time, by itself."""
+"""The singleton guard stops containers in time, without a daemon."""
 
 from __future__ import annotations
 

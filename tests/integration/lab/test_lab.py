@@ -110,7 +110,7 @@ def test_five_hosts_come_up_quickly_and_go_without_a_trace(lab_factory: LabFacto
     assert down_s < FIVE_DOWN_LIMIT_S
 
 
-def test_the_audit_sees_what_a_lab_is_made_of(lab: Lab) -> None:
+def test_the_leak_audit_detects_every_kind_of_lab_resource(lab: Lab) -> None:
     """The check that nothing is left finds each kind of thing while the lab is there."""
     found = {words.split()[0] for words in lab.traces().remaining()}
     assert found == {"cgroup", "directory", "process", "namespace", "mount"}
@@ -174,7 +174,7 @@ def test_hosts_reach_one_another_and_the_switch_reaches_them(lab: Lab) -> None:
         web.remove(force=True)
 
 
-def test_cuts_one_way_both_ways_and_from_one_peer(lab: Lab) -> None:
+def test_a_network_cut_blocks_only_the_given_directions(lab: Lab) -> None:
     """A cut stops datagrams to a tunnel's port, in the given directions only, until healed."""
     hosts = lab.hosts
     listeners = [python(host, LISTENER) for host in hosts]

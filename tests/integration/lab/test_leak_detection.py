@@ -104,7 +104,7 @@ def verdict(lab_factory: LabFactory, tmp_path: Path) -> Iterator[tuple[Verdict, 
                 container.remove(force=True)
 
 
-def test_what_a_test_leaves_on_the_machine_is_found(verdict: tuple[Verdict, Path]) -> None:
+def test_each_leaked_resource_fails_its_test(verdict: tuple[Verdict, Path]) -> None:
     """A container, namespace, interface, mount and cgroup each fail the test that left it."""
     found, folder = verdict
     for name, (_, says) in FAULTS.items():
@@ -113,7 +113,7 @@ def test_what_a_test_leaves_on_the_machine_is_found(verdict: tuple[Verdict, Path
     assert found.output.splitlines()[-1] == f"0 passed, {len(FAULTS)} failed"
 
 
-def test_what_others_make_during_a_test_is_not_its_leftover(tmp_path: Path) -> None:
+def test_resources_of_other_programs_are_not_leaks(tmp_path: Path) -> None:
     """A namespace, interface, mount and cgroup of another program fail no test."""
     begun, made, folder = (tmp_path / name for name in ("begun", "made", "mounted"))
     folder.mkdir()

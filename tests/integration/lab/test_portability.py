@@ -79,7 +79,7 @@ def test_a_one_way_cut_spares_address_resolution_and_a_full_one_does_not() -> No
     assert 'iifname "p2" oifname "p1" drop' in both
 
 
-def test_healing_takes_back_the_cuts_of_one_host_and_power_is_apart() -> None:
+def test_heal_removes_only_one_hosts_cuts_and_leaves_power_state() -> None:
     """Heal removes every cut a host has a part in, and leaves others' cuts and dead hosts."""
     cuts = Cuts().cut(1, Direction.BOTH, None).cut(2, Direction.IN, [3]).power(4, on=False)
     assert cuts.of(1) == ["out: all", "in: all"]

@@ -49,7 +49,9 @@ def test_a_host_is_upgraded_while_its_containers_run(lab_factory: LabFactory) ->
     assert _python(host.exec([sys.executable, "-c", VERSIONS]).stdout) == (3, 13)
 
 
-def test_a_root_is_made_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_release_root_is_built_once_unless_broken_or_old(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """One that a killed run has left half made, or that has grown old, is recreated."""
     monkeypatch.setenv("DRAY_LAB_CACHE", str(tmp_path))
     made: list[Path] = []
@@ -68,7 +70,7 @@ def test_a_root_is_made_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert [entry.name for entry in path.iterdir()] == ["file"]
 
 
-def test_a_root_is_made_while_another_one_is(
+def test_release_roots_can_be_built_concurrently(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Packages carry old dates; what is unpacked is not taken for a root that nobody wants."""
@@ -82,7 +84,7 @@ def test_a_root_is_made_while_another_one_is(
     assert (releases.made_once("trixie-1", make) / "file").exists()
 
 
-def test_a_root_is_fetched_as_this_machine_fetches() -> None:
+def test_a_release_root_uses_the_hosts_apt_proxy_settings() -> None:
     """Its apt has the machine's proxies and expectations, but checks signatures by itself."""
     dump = """\
 Acquire "";
@@ -99,7 +101,7 @@ APT::Install-Recommends "0";
     ]
 
 
-def test_what_the_archive_refuses_is_said(tmp_path: Path) -> None:
+def test_an_unavailable_release_is_reported_with_apts_error(tmp_path: Path) -> None:
     """A release that is not to be had is refused in apt's words, and nothing is gone around."""
     with pytest.raises(LabUnavailable, match="no-such-release"):
         debian.make("no-such-release", tmp_path / "root", ("base-files",), variant="extract")

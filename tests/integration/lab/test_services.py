@@ -10,7 +10,7 @@ from tests.lab.etcd import EtcdCluster
 from tests.lab.registry import Registry, bcrypt_hash
 
 
-def test_one_etcd_serves(etcd1: EtcdCluster) -> None:
+def test_a_single_etcd_keeps_data_across_a_restart(etcd1: EtcdCluster) -> None:
     """A cluster of one leads itself and keeps what is written over a restart."""
     assert etcd1.leader() == 0
     etcd1.etcdctl("put", "key", "value")

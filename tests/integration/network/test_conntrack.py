@@ -50,7 +50,7 @@ def tracked() -> list[tuple[str, ...]]:
     return sorted(re.findall(pattern, run_tool("conntrack", "-L")))
 
 
-def test_connections_from_and_to_an_address_go(inside: Inside) -> None:
+def test_connections_from_and_to_an_address_are_deleted(inside: Inside) -> None:
     """Also those that reach it by another address, and in a zone; no other one does."""
 
     def do() -> None:
@@ -66,7 +66,7 @@ def test_connections_from_and_to_an_address_go(inside: Inside) -> None:
     inside(do)
 
 
-def test_only_udp_flows_to_a_port_go(inside: Inside) -> None:
+def test_only_udp_flows_to_a_port_are_deleted(inside: Inside) -> None:
     """A TCP connection to the same port stays."""
 
     def do() -> None:
@@ -78,7 +78,7 @@ def test_only_udp_flows_to_a_port_go(inside: Inside) -> None:
     inside(do)
 
 
-def test_thousands_go_also_if_they_end_meanwhile(
+def test_thousands_of_connections_are_deleted_despite_concurrent_closes(
     inside: Inside, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The dump has many parts, and the kernel refuses each second deletion of a connection."""
@@ -96,7 +96,7 @@ def test_thousands_go_also_if_they_end_meanwhile(
     inside(do)
 
 
-def test_a_kernel_that_refuses(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_kernel_module_is_named(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
     """It answers so without the module."""
     monkeypatch.setattr(firewall, "CT_DUMP_MESSAGE", 0x1FF)
 

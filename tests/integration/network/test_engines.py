@@ -21,7 +21,7 @@ def shell(node: Node, command: str) -> None:
     node.host.exec(["sh", "-ec", command])
 
 
-def test_hosts_of_several_generations(lab_factory: LabFactory) -> None:
+def test_containers_connect_across_engine_generations(lab_factory: LabFactory) -> None:
     """With ufw on and reloaded, engines restarted, and one upgraded below its containers."""
     lab = lab_factory(3, releases=("bookworm", "trixie", "sid"), engines=({}, {}, CONTAINERD))
     with cluster_of(lab) as cluster:

@@ -29,7 +29,7 @@ def iptables(node: Node, *rules: str) -> None:
     node.host.exec(["sh", "-ec", "\n".join(f"iptables {rule}" for rule in rules)])
 
 
-def test_docker_drops_what_does_not_come_from_its_bridge(cluster: Cluster) -> None:
+def test_containers_connect_despite_dockers_bridge_filter(cluster: Cluster) -> None:
     """So does Docker 28.2 and later, for each container of a network that is older than it."""
     drops = {
         node.host.index: [
@@ -51,7 +51,7 @@ def test_docker_drops_what_does_not_come_from_its_bridge(cluster: Cluster) -> No
             iptables(node, *(f"-t raw -D {rule}" for rule in drops[node.host.index]))
 
 
-def test_a_machine_that_is_closed(cluster: Cluster) -> None:
+def test_containers_connect_behind_a_default_deny_firewall(cluster: Cluster) -> None:
     """Its firewall lets in what the administrator has opened, and containers' questions."""
     opened = (
         "-A INPUT -p udp --dport 4790 -j ACCEPT",

@@ -269,7 +269,7 @@ def test_containers_are_kept_off_a_control_plane_without_tls(cluster: Cluster) -
             node.ask("ensure", node.config)
 
 
-def test_an_address_that_a_file_names_leads_to_its_service(cluster: Cluster) -> None:
+def test_a_static_address_leads_to_its_service(cluster: Cluster) -> None:
     """From its network, on the same host and across, also after a restart at another address.
 
     Containers of other networks are refused, as all are while nobody serves it.
@@ -292,7 +292,7 @@ def test_an_address_that_a_file_names_leads_to_its_service(cluster: Cluster) -> 
         assert each.reach(asked[:1]) == ["ConnectionRefusedError"]
 
 
-def test_an_address_of_the_machines_neighbours_is_none_for_a_service(cluster: Cluster) -> None:
+def test_a_static_address_in_the_hosts_network_is_refused(cluster: Cluster) -> None:
     """The node says whose it may be, and starts nothing."""
     node = cluster.nodes[0]
     template = TaskTemplate(
@@ -341,7 +341,7 @@ def test_a_container_that_gossip_does_not_know_yet_tries_again(cluster: Cluster)
         del cluster.services["late"]
 
 
-def test_the_matrix_holds_after_faults(cluster: Cluster) -> None:
+def test_isolation_holds_after_faults(cluster: Cluster) -> None:
     """The engine restarts, the link flaps, the daemon dies: the same pairs work and no others."""
     node = cluster.nodes[0]
     node.host.kill_engine()
@@ -351,7 +351,7 @@ def test_the_matrix_holds_after_faults(cluster: Cluster) -> None:
     begin_again(cluster, node)
 
 
-def test_the_matrix_holds_after_a_power_cut(cluster: Cluster) -> None:
+def test_isolation_holds_after_a_power_cut(cluster: Cluster) -> None:
     """The node boots, its containers start again, and the same pairs work and no others."""
     node = cluster.nodes[1]
     mine = cluster.lose_power(node)
@@ -374,7 +374,7 @@ def begin_again(cluster: Cluster, node: Node) -> None:
     wait_for(lambda: matrix_faults(cluster) == [], "the matrix holds", deadline_s=60)
 
 
-def test_the_matrix_is_not_trivial() -> None:
+def test_the_matrix_has_both_allowed_and_denied_pairs() -> None:
     """Some pairs are allowed and some are not, or the other tests would prove little."""
     pairs = [may_reach(*pair) for pair in itertools.combinations(SERVICES, 2)]
     assert sorted(set(pairs)) == [False, True]

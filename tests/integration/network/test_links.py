@@ -1,4 +1,4 @@
-"""What an interface is up to is read, and set, as the plan wants it. In networks of their own."""
+"""Interface state is read and set as planned, in separate network namespaces."""
 
 from __future__ import annotations
 
@@ -157,7 +157,7 @@ def said(script: str) -> list[str]:
     return done.stdout.splitlines()
 
 
-def test_an_interface_is_loose_until_it_has_a_bridge() -> None:
+def test_an_interface_is_detached_until_it_joins_a_bridge() -> None:
     """One that has got a bridge, has gone, or has another's name by now is not."""
     states = " ".join(said(LOOSE)).split()
     assert states == ["True", "False", "True", "False", "False", "False"]
@@ -168,7 +168,7 @@ def test_ports_of_the_bridge_become_hairpins() -> None:
     assert said(HAIRPINS) == ["00", "11", "11"]
 
 
-def test_what_a_container_would_reach_is_tried_from_inside() -> None:
+def test_connectivity_is_probed_from_a_containers_viewpoint() -> None:
     """Names that nobody serves and those that get no answer are told apart; nothing is left."""
     assert said(INSIDE) == ["refused 1450 0", "silent 1450 0", "False dray0"]
 

@@ -156,7 +156,7 @@ def say(process: Process) -> str:
     return process.stdout.readline().decode().strip()
 
 
-def test_connections_spread_over_what_is_ready(cluster: Cluster) -> None:
+def test_connections_spread_over_ready_endpoints(cluster: Cluster) -> None:
     """Endpoints that are unhealthy, draining or on a suspect or dead node get no connections."""
     one, two, three = web_on_each_node(cluster)
     assert spread(cluster, vip(1)) == {"web.1", "web.2", "web.3"}
@@ -232,7 +232,7 @@ def test_connections_that_have_ended_are_soon_forgotten(cluster: Cluster) -> Non
         held.communicate()
 
 
-def test_a_port_that_a_connection_had_is_free_for_another(cluster: Cluster) -> None:
+def test_a_closed_connections_port_can_be_reused(cluster: Cluster) -> None:
     """The later one is to the service's address, and its packets have to be translated."""
     cluster.services["web"] = service(1)
     far = cluster.start(cluster.nodes[1], "web", 1)
@@ -333,7 +333,7 @@ def program_on(node: Node, port: int) -> Iterator[None]:
         squatter.end()
 
 
-def test_a_port_that_a_program_has_stays_the_programs(cluster: Cluster) -> None:
+def test_a_port_held_by_another_program_is_left_alone(cluster: Cluster) -> None:
     """That node says so and leaves the port alone; the others publish it, and it too later on."""
     first, second, _ = cluster.nodes
     with program_on(second, 8099):
@@ -360,7 +360,7 @@ def test_a_port_is_taken_over_from_a_program(cluster: Cluster) -> None:
     assert spread(cluster, node.config.address, 8098) == {"web.1", "web.2", "web.3"}
 
 
-def test_datagrams_that_came_too_early_find_their_way(cluster: Cluster) -> None:
+def test_an_early_udp_flow_is_served_once_the_service_exists(cluster: Cluster) -> None:
     """A client that kept sending to a published port is served once the service is there."""
     udp = PublishedPort(PORT, 8077, protocol=PortProtocol.UDP)
     address = cluster.nodes[1].config.address

@@ -61,7 +61,7 @@ def test_a_transaction_that_fails_changes_nothing(inside: ThreadPoolExecutor) ->
     inside.submit(do).result()
 
 
-def test_what_others_did_meanwhile_is_seen(inside: ThreadPoolExecutor) -> None:
+def test_external_table_changes_are_seen(inside: ThreadPoolExecutor) -> None:
     """Somebody else deletes the table and makes it again: nobody goes by what it was."""
 
     def do() -> None:
@@ -100,7 +100,9 @@ def test_a_table_is_written_changed_and_found_whole(inside: ThreadPoolExecutor) 
     inside.submit(do).result()
 
 
-def test_connections_to_what_sleeps_are_held_and_told(inside: ThreadPoolExecutor) -> None:
+def test_connections_to_a_sleeping_container_are_held_and_reported(
+    inside: ThreadPoolExecutor,
+) -> None:
     """The first packet is told once; where nothing answers it is dropped as well."""
 
     def do() -> None:
@@ -131,7 +133,7 @@ def test_connections_to_what_sleeps_are_held_and_told(inside: ThreadPoolExecutor
     inside.submit(do).result()
 
 
-def test_a_neighbour_on_the_bridge_wakes_what_sleeps(inside: ThreadPoolExecutor) -> None:
+def test_a_bridge_neighbour_wakes_a_sleeping_container(inside: ThreadPoolExecutor) -> None:
     """Also where bridged packets pass nftables: then nobody forwards them."""
     gateway, vip = ipaddress.ip_address(LAYOUT.gateway), "10.224.0.9"
     neighbour, sleeper = f"{gateway + 3}/23", str(gateway + 4)
@@ -171,7 +173,7 @@ def test_a_neighbour_on_the_bridge_wakes_what_sleeps(inside: ThreadPoolExecutor)
     inside.submit(do).result()
 
 
-def test_own_changes_wake_nobody(inside: ThreadPoolExecutor) -> None:
+def test_own_nftables_changes_trigger_no_check(inside: ThreadPoolExecutor) -> None:
     """What this process does to nftables is nothing to look at; what another one does is."""
 
     async def watch(kernel: NftClient) -> None:
@@ -196,7 +198,7 @@ def test_own_changes_wake_nobody(inside: ThreadPoolExecutor) -> None:
     inside.submit(do).result()
 
 
-def test_a_container_that_comes_and_goes_wakes_nobody(inside: ThreadPoolExecutor) -> None:
+def test_normal_container_churn_triggers_no_check(inside: ThreadPoolExecutor) -> None:
     """One whose interface stays outside the bridge does, and so does any other interface."""
 
     async def ip(*commands: str) -> None:
@@ -261,7 +263,7 @@ def is_gone(pid: int) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGABRT])
-def test_the_end_of_its_process_in_the_middle_is_an_error(
+def test_a_helper_exit_during_a_call_is_an_error(
     inside: ThreadPoolExecutor, number: signal.Signals
 ) -> None:
     """The daemon lives on, the error says what ended, and the next call has a new process."""
@@ -281,7 +283,7 @@ def test_the_end_of_its_process_in_the_middle_is_an_error(
     kernel.close()
 
 
-def test_a_process_that_ended_meanwhile_is_replaced(inside: ThreadPoolExecutor) -> None:
+def test_an_exited_helper_is_replaced(inside: ThreadPoolExecutor) -> None:
     """Nobody notices but for the time, and what the new one changes is own as well."""
     kernel = NftClient()
     inside.submit(kernel.run_transaction, TABLE).result()
@@ -296,7 +298,7 @@ def test_a_process_that_ended_meanwhile_is_replaced(inside: ThreadPoolExecutor) 
     kernel.close()
 
 
-def test_a_process_that_does_not_answer_is_ended(
+def test_an_unresponsive_helper_is_killed(
     inside: ThreadPoolExecutor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the limit of the tools; what it was told may or may not have been done."""
@@ -329,7 +331,7 @@ def test_a_table_is_repaired_after_its_process_ended(inside: ThreadPoolExecutor)
     firewall.close()
 
 
-def test_a_call_that_is_under_way_ends_with_closing(inside: ThreadPoolExecutor) -> None:
+def test_close_aborts_a_pending_call(inside: ThreadPoolExecutor) -> None:
     """A daemon that ends waits a second for a kernel that does not answer, not thirty."""
     kernel = NftClient()
     inside.submit(kernel.run_transaction, TABLE).result()
@@ -351,7 +353,9 @@ time.sleep(600)
 """
 
 
-def test_it_outlives_signals_that_end_a_daemon_but_no_daemon(inside: ThreadPoolExecutor) -> None:
+def test_the_helper_ignores_stop_signals_but_exits_with_the_daemon(
+    inside: ThreadPoolExecutor,
+) -> None:
     """Ctrl-C and a service manager reach both: the daemon still withdraws. Then it ends, too."""
     argv = [sys.executable, "-P", "-c", DAEMON]
     daemon = inside.submit(subprocess.Popen, argv, stdout=subprocess.PIPE).result()
@@ -368,7 +372,7 @@ def test_it_outlives_signals_that_end_a_daemon_but_no_daemon(inside: ThreadPoolE
     wait_for(lambda: is_gone(pid), "the process ends with its daemon", deadline_s=30)
 
 
-def test_a_machine_without_the_library(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_library_names_its_package(monkeypatch: pytest.MonkeyPatch) -> None:
     """The refusal names the package."""
     monkeypatch.setattr(nft, "_LIBRARY", "libnftables.so.none")
     kernel = NftClient()

@@ -61,7 +61,7 @@ def is_sized(node: Node, other: Node, size: str) -> bool:
     return mtu(node, other) == size
 
 
-def test_a_way_that_takes_smaller_packets(cluster: Cluster) -> None:
+def test_a_low_path_mtu_is_detected_and_connections_still_work(cluster: Cluster) -> None:
     """It is named, connections pass whole, and once the way is wide again nothing is left of it."""
     one, two, three = cluster.nodes
     tries = [("tcp", box.address, PORT, PAYLOAD_BYTES) for box in cluster.boxes.values()]

@@ -67,7 +67,7 @@ def test_a_claimed_port_is_taken_for_all_others(
         program.bind((HOST, claim.port_number))
 
 
-def test_connections_that_ended_are_not_in_the_way(claims: PortClaims) -> None:
+def test_a_port_in_time_wait_can_be_claimed(claims: PortClaims) -> None:
     """A port whose last connections still time out can be claimed."""
     with socket.create_server((HOST, 0)) as server:
         port = server.getsockname()[1]
@@ -78,13 +78,13 @@ def test_connections_that_ended_are_not_in_the_way(claims: PortClaims) -> None:
     assert claims.claim_port(PortClaim("tcp", HOST, port), "shop/web") == ""
 
 
-def test_an_address_that_the_machine_does_not_have(claims: PortClaims) -> None:
+def test_a_non_local_address_is_refused_by_name(claims: PortClaims) -> None:
     """It is named, so that the file's `host_ip` can be put right."""
     said = claims.claim_port(PortClaim("tcp", "192.0.2.1", 8080), "shop/web")
     assert said == "this node does not have the address 192.0.2.1"
 
 
-def test_the_first_free_one_of_a_range(claims: PortClaims, taken: PortClaim) -> None:
+def test_the_first_free_port_of_a_range_is_claimed(claims: PortClaims, taken: PortClaim) -> None:
     """Ports of programs and of other tasks are passed over; without a range any will do."""
     free = free_port()
     found = claims.claim_first_free_port("tcp", HOST, (taken.port_number, free), "shop/web")

@@ -130,7 +130,7 @@ def test_packets_are_as_large_as_the_tunnel_takes(cluster: Cluster) -> None:
         assert source.reach([("udp", target.address, PORT, size)]) == [["web.7", source.address]]
 
 
-def test_the_client_is_known_where_that_is_promised(cluster: Cluster) -> None:
+def test_the_client_address_is_preserved_between_containers(cluster: Cluster) -> None:
     """Between containers the client's own address is seen, by address and by VIP, on any node."""
     for source in cluster.boxes.values():
         tries: list[Try] = [("tcp", vip(2), PORT, 0)] * 4
@@ -248,7 +248,7 @@ def hairpins(node: Node) -> set[str]:
     return set(node.host.exec(command).stdout.split())
 
 
-def test_a_daemon_that_starts_harms_nobody(cluster: Cluster) -> None:
+def test_a_daemon_restart_interrupts_no_traffic(cluster: Cluster) -> None:
     """The table of the one before it serves until it has heard what there is, however long."""
     stranger = "10.223.255.254"
     for node in cluster.nodes:

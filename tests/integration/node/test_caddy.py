@@ -142,7 +142,9 @@ async def test_requests_are_treated_as_the_route_says(
     assert counted["https://a.test/api", task_id(1)] == 1
 
 
-async def test_an_address_that_is_named_often_gets_more(caddy_program: str, tmp_path: Path) -> None:
+async def test_a_repeated_upstream_address_gets_more_requests(
+    caddy_program: str, tmp_path: Path
+) -> None:
     """So each revision gets its share in a canary update."""
 
     async def other(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -184,7 +184,9 @@ def test_a_copy_that_would_use_the_reserve_is_refused(tmp_path: Path) -> None:
         ("/var/lib/fake/volumes", "/var/lib/fake/volumes/db/_data", False),
     ],
 )
-async def test_users_of_a_directory(source: str, directory: str, is_user: bool) -> None:
+async def test_users_of_a_directory_are_found_by_overlapping_mounts(
+    source: str, directory: str, is_user: bool
+) -> None:
     """Mounts of it, of a part and of an ancestor count, but not system-wide ones."""
     rig = FakeRig()
     async with rig.runtime() as runtime:

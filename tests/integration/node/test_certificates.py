@@ -117,7 +117,7 @@ async def test_a_certificate_is_renewed_while_the_stream_stays(
             assert len(shown) == RENEWALS + 1
 
 
-async def test_a_node_follows_another_authority(
+async def test_a_node_renews_its_certificate_under_a_new_ca(
     tmp_path: Path, files: TlsFiles, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By itself, and the leader sees that on a new stream: then the old one can go."""
@@ -146,7 +146,7 @@ async def test_a_node_follows_another_authority(
                 await asyncio.wait({running})
 
 
-async def test_a_node_speaks_for_itself_alone() -> None:
+async def test_a_node_session_needs_that_nodes_own_certificate() -> None:
     """Another machine's certificate, a person's and a token's are refused, each with the reason."""
     async with secure() as made:
         first, second = await made.join(node_id(1), "n1"), await made.join(node_id(2), "n2")
@@ -169,7 +169,9 @@ async def test_a_node_speaks_for_itself_alone() -> None:
                     assert await relay.code() is grpc.StatusCode.PERMISSION_DENIED
 
 
-async def test_a_removed_node_is_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_removed_node_is_disconnected_and_cannot_return(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """Its stream ends, it cannot return as a new one, and the others gossip with another key."""
     monkeypatch.setattr("dray.scheduler.nodes.gossip_key_retirement.RETIREMENT_DELAY_S", 0.0)
     async with secure() as made:

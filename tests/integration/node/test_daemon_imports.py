@@ -1,4 +1,4 @@
-"""What few need, or need once, is not in the memory of a daemon that is at rest."""
+"""An idle daemon does not import rarely needed modules."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ UNUSED = {"rich", "pygments"}  # structlog would load them
         ("dray.node.dns.child", {"cryptography", "google.protobuf", "grpc", "psutil", "pydantic"}),
     ],
 )
-def test_a_daemon_does_without(server: str, without: set[str]) -> None:
+def test_an_idle_daemon_imports_no_heavy_optional_modules(server: str, without: set[str]) -> None:
     """Each of them takes 1 to 15 MB."""
     code = f"import json, sys, {server}\n"
     code += "from dray.daemon.log import configure_logging\nconfigure_logging()\n"

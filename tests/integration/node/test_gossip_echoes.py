@@ -13,7 +13,7 @@ from tests.lab.wait import wait_for
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root has raw sockets")
-def test_a_reply_counts_once_and_for_who_asked() -> None:
+def test_an_echo_reply_counts_once_and_only_for_its_requester() -> None:
     """Every raw socket gets a copy of every reply."""
     with (
         contextlib.closing(EchoSocket("127.0.0.1")) as one,
@@ -27,7 +27,7 @@ def test_a_reply_counts_once_and_for_who_asked() -> None:
 
 
 @pytest.mark.parametrize(("own", "other"), [("::1", "::1"), ("127.0.0.1", "::1")])
-def test_nobody_answers_by_ipv6(own: str, other: str) -> None:
+def test_ipv6_peers_give_no_echo_replies(own: str, other: str) -> None:
     """Probes alone find the dead there."""
     with contextlib.closing(EchoSocket(own)) as echoes:
         echoes.send_echo_request(other)

@@ -113,7 +113,7 @@ async def test_withdrawn_without_peers_returns_at_once() -> None:
     await one.stop()
 
 
-async def test_a_death_is_evidence() -> None:
+async def test_a_peers_death_is_reported_as_evidence() -> None:
     """A peer that ends is refused by its kernel; the evidence says so, first hand and with ages."""
     async with daemons("a", "b", "c") as (a, b, c):
         number = await a.discovery.wait_evidence(-1)
@@ -137,7 +137,7 @@ async def test_a_death_is_evidence() -> None:
         assert a.service.lateness_s() >= 0.0
 
 
-async def test_leaving_ends_the_run() -> None:
+async def test_leaving_stops_gossip_and_marks_the_node_left() -> None:
     """A node that leaves is LEFT to the others, and its gossip ends by itself."""
     async with daemons("a", "b") as (a, b):
         async with asyncio.timeout(LIMIT_S):
@@ -216,7 +216,7 @@ async def test_peers_are_found_again_without_seeds(tmp_path: Path) -> None:
             await again.stop()
 
 
-async def test_a_new_run_publishes_again() -> None:
+async def test_restarted_gossip_republishes_its_facts() -> None:
     """After an end that nobody wanted, the next run has newer views and says all again."""
     async with daemons("a", "b") as (a, b):
         b.discovery.publish_service(WEB, web(5))
@@ -247,7 +247,7 @@ async def test_an_address_that_is_taken_is_an_error() -> None:
             await second.task
 
 
-async def test_what_cannot_be_packed_changes_nothing() -> None:
+async def test_an_oversized_publication_keeps_the_previous_value() -> None:
     """Too many endpoints are refused with a log line; the value before stands."""
     async with daemons("a") as (a,):
         a.discovery.publish_service(WEB, web(1))

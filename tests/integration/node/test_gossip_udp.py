@@ -82,7 +82,7 @@ async def three_nodes(*keys: GossipKey) -> AsyncIterator[list[Node]]:
             await node.driver.close()
 
 
-async def test_facts_and_a_death_over_udp() -> None:
+async def test_facts_and_deaths_spread_over_udp() -> None:
     """Three nodes share a fact; one whose daemon is gone is dead to the others, as refused."""
     async with three_nodes(KEY) as (a, b, c):
         key = FactKey(node_id_of("a"), "node:address")
@@ -183,7 +183,7 @@ async def test_a_daemon_that_stands_still_is_stalled_then_dead() -> None:
             silent.close()
 
 
-async def test_leaving_over_udp() -> None:
+async def test_a_leaving_node_is_marked_left_without_suspicion() -> None:
     """A node that leaves is LEFT to the others, without a suspicion."""
     async with three_nodes() as (a, b, c):
         c.driver.handle(LeaveCluster())
@@ -191,7 +191,7 @@ async def test_leaving_over_udp() -> None:
         assert a.holds("b") is MemberState.ALIVE
 
 
-async def test_a_key_that_is_not_known_opens_nothing() -> None:
+async def test_a_node_with_another_key_cannot_communicate() -> None:
     """A node with another key is heard by nobody, and hears nobody."""
     async with three_nodes(KEY) as (a, _b, _c):
         stranger = Node("stranger", (a.address,), (OTHER_KEY,))
@@ -216,14 +216,14 @@ async def test_junk_on_the_stream_is_closed() -> None:
         assert a.driver.traffic.undecryptable_dropped >= 1
 
 
-async def test_only_loopback_is_not_sealed() -> None:
+async def test_unencrypted_gossip_is_limited_to_loopback() -> None:
     """Without a key an address that others can reach is refused before anything is bound."""
     for host in ("0.0.0.0", "192.0.2.1", "::"):  # noqa: S104 - refused
         with pytest.raises(InvalidRequest, match="not be encrypted"):
             sockets.bind_udp(GossipAddress(host, 0), is_sealed=False)
 
 
-async def test_an_address_that_is_taken() -> None:
+async def test_a_busy_address_is_a_retryable_error() -> None:
     """A port that another daemon has is an error that says so, and may be tried again."""
     bound = sockets.bind_udp(GossipAddress("127.0.0.1", 0), is_sealed=False)
     with pytest.raises(Unavailable, match="cannot bind"):
@@ -242,7 +242,7 @@ async def test_the_kernel_accepts_for_a_daemon_that_stands_still() -> None:
             assert all(one.getpeername()[1] == a.address.port for one in made)
 
 
-async def test_a_connection_that_the_own_loop_came_too_late_for_is_no_silence() -> None:
+async def test_a_connect_noticed_after_its_deadline_counts_as_accepted() -> None:
     """The kernel connected, and the deadline passed in the same moment: accepted."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         to = GossipAddress("127.0.0.1", listening.getsockname()[1])

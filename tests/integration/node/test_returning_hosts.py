@@ -55,7 +55,7 @@ async def test_a_copy_does_not_displace_a_node_that_answers() -> None:
             assert cluster.streams.observations.incarnation_of(node_id(1)) == 1
 
 
-async def test_a_node_that_was_removed_after_a_recovery_is_told_so() -> None:
+async def test_a_node_removed_after_a_recovery_is_notified() -> None:
     """It stops its containers then; one that a restored backup only lacks keeps them."""
     async with leading() as (cluster, stub):
         await Node(stub, 1).hello()

@@ -144,7 +144,7 @@ class Behind(SystemClock):
         return super().unix_s() - 3600.0
 
 
-async def test_a_task_is_as_young_as_it_is_on_a_node_whose_clock_is_behind(tmp_path: Path) -> None:
+async def test_task_age_is_right_despite_node_clock_skew(tmp_path: Path) -> None:
     """Node and engine are an hour behind: the leader knows all the same when the task started."""
     engine = FakeEngine(Behind().unix_s, images=["web:1"])
     began_unix_s = SystemClock().unix_s()
@@ -159,7 +159,7 @@ async def test_a_task_is_as_young_as_it_is_on_a_node_whose_clock_is_behind(tmp_p
         assert began_unix_s <= report.started_unix_s <= SystemClock().unix_s()
 
 
-async def test_a_new_daemon_resends_everything_with_a_higher_life(
+async def test_a_new_daemon_resends_everything_with_a_higher_boot_number(
     tmp_path: Path, engine: FakeEngine
 ) -> None:
     """The leader learns of what runs without anybody touching it."""
@@ -176,7 +176,7 @@ async def test_a_new_daemon_resends_everything_with_a_higher_life(
             assert len(engine.containers) == 1
 
 
-async def test_a_scheduler_that_does_not_lead_sends_the_node_on(
+async def test_a_follower_redirects_the_node_to_the_leader(
     tmp_path: Path, engine: FakeEngine
 ) -> None:
     """It follows the redirection, and goes on looking when nobody is there."""
@@ -331,7 +331,7 @@ async def test_a_copy_reaches_the_engine_when_it_is_complete(tmp_path, engine, m
     assert (events, container.files["/root/note"]) == (["received", "unpacking"], b"new")
 
 
-async def test_the_leader_asks_a_node_for_its_last_hour(tmp_path: Path, engine: FakeEngine) -> None:
+async def test_the_leader_fetches_a_nodes_usage_history(tmp_path: Path, engine: FakeEngine) -> None:
     """One that has just begun has nothing but this minute."""
     async with (
         scheduler() as (cluster, address),
@@ -366,7 +366,7 @@ async def test_a_node_runs_on_while_the_leader_is_away(tmp_path: Path, engine: F
             await asyncio.wait({running})
 
 
-async def test_a_node_that_was_removed_ends_what_it_runs(
+async def test_a_removed_node_stops_its_tasks(
     tmp_path: Path, engine: FakeEngine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its tasks run elsewhere; also if it was off meanwhile, and starts from its disk."""

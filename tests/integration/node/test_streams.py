@@ -97,7 +97,7 @@ async def test_an_assignment_is_pushed_with_what_it_runs() -> None:
         assert len(push.assignment.specs) == 1
 
 
-async def test_a_report_that_cannot_be_read_ends_nothing() -> None:
+async def test_an_unreadable_report_does_not_end_the_stream() -> None:
     """It is left out and named, the node gets nothing new; what it says after that is taken."""
     with capture_logs() as lines:
         await _send_an_odd_report()
@@ -121,7 +121,7 @@ async def _send_an_odd_report() -> None:
         assert not observations.observed().nodes[node_id(1)].unreadable_report_error
 
 
-async def test_who_does_not_lead_names_the_leader_and_hears_of_its_host() -> None:
+async def test_a_follower_redirects_and_takes_evidence_about_the_leader() -> None:
     """The stream ends; the evidence goes to the election."""
     async with serving() as (cluster, stub):
         seen = state_pb2.WitnessEvidence(
@@ -172,7 +172,7 @@ async def test_a_node_of_another_cluster_is_refused_unheard() -> None:
         assert cluster.heard == []
 
 
-async def test_nodes_are_told_when_the_term_ends() -> None:
+async def test_streams_end_with_not_leader_when_the_term_ends() -> None:
     """Every stream ends with NotLeader; a new term takes the nodes again."""
     async with leading() as (cluster, stub):
         node = Node(stub, 1)
@@ -192,7 +192,9 @@ async def test_nodes_are_told_when_the_term_ends() -> None:
         ({"node": state_pb2.NodeInfo(node_id=b"short")}, "PROTOCOL"),
     ],
 )
-async def test_a_hello_that_is_refused(change: dict[str, Any], reason: str) -> None:
+async def test_a_refused_hello_gets_its_reason_and_the_stream_ends(
+    change: dict[str, Any], reason: str
+) -> None:
     """The reason is on the wire, with a sentence; the stream ends."""
     async with leading() as (_, stub):
         node = Node(stub, 1)
@@ -223,7 +225,7 @@ async def test_a_suspect_answers_a_ping() -> None:
         )  # the next one
 
 
-async def test_a_node_is_told_what_changes_about_it() -> None:
+async def test_a_node_receives_changes_of_its_labels() -> None:
     """A new label of its entry reaches it without a new stream, and nothing else differs."""
     async with leading() as (cluster, stub):
         node = Node(stub, 1)
@@ -238,7 +240,7 @@ async def test_a_node_is_told_what_changes_about_it() -> None:
         assert config == first, "every welcome would be followed by another configuration"
 
 
-async def test_content_is_for_nodes_that_use_it() -> None:
+async def test_secrets_go_only_to_nodes_that_use_them() -> None:
     """A secret goes to a node whose task mounts it, on its stream's life, and to nobody else."""
     async with leading() as (cluster, stub):
         node = Node(stub, 1)

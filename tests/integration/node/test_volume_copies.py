@@ -300,7 +300,7 @@ def test_a_move_compares_the_file_systems(cluster: Cluster) -> None:
         _move(cluster)
 
 
-def test_a_second_copy_leaves_the_first(cluster: Cluster) -> None:
+def test_a_copy_onto_an_existing_volume_is_refused(cluster: Cluster) -> None:
     """A client of `CopyVolume` is about to remove the original."""
     _move(cluster)
     options = CopyOptions(TaskTarget(), "/.", volume=dataclasses.replace(SECOND, is_new=True))
@@ -341,7 +341,9 @@ def test_a_failed_backup_leaves_no_file_and_replaces_none(cluster: Cluster, tmp_
     assert (backups / "backup").read_text() == "another"
 
 
-def test_an_earlier_release_is_backed_up_but_not_replaced(cluster: Cluster, tmp_path: Path) -> None:
+def test_a_volume_on_an_older_node_is_backed_up_but_not_replaced(
+    cluster: Cluster, tmp_path: Path
+) -> None:
     """It answers every request with the engine's archive."""
     data = _tar(tmp_path / "engine", ("a", tarfile.REGTYPE, "")).read_bytes()
 

@@ -128,7 +128,7 @@ def test_initialize_adds_the_extra_password_once(tmp_path):
     assert len(list(tmp_path.glob("new/target/keys/*"))) == 2
 
 
-def test_nothing_is_created_in_the_wrong_place(tmp_path, target, volume):
+def test_no_repository_is_created_in_an_unmounted_directory(tmp_path, target, volume):
     """An unmounted directory must not get a new repository."""
     assert "not empty" in fail(open_repository(tmp_path, volume).initialize("x"), None).message
     error = fail(back_up(open_repository(tmp_path, tmp_path / "nfs"), volume), "no-repository")
@@ -180,7 +180,7 @@ def test_an_incomplete_snapshot_is_never_listed(
     assert not list(target.glob("snapshots/*"))
 
 
-def test_files_may_vanish(repository, volume):
+def test_files_that_vanish_during_a_backup_are_tolerated(repository, volume):
     """A directory is listed first, so the files after the large ones vanish under restic."""
     for index in range(5):
         with (volume / f"large{index}").open("wb") as file:
@@ -304,7 +304,7 @@ def test_a_full_target_still_restores(tmp_path, volume, kind):
             fail(repository.initialize(PASSWORD), "access-denied")
 
 
-def test_a_full_local_disk_and_damaged_data_are_told_apart(tmp_path, repository, target, volume):
+def test_a_full_local_disk_is_distinguished_from_damaged_data(tmp_path, repository, target, volume):
     """Each fails the restore."""
     snapshot_id = run(back_up(repository, volume)).snapshot_id
     with mount_tmpfs(tmp_path / "small", "100k") as small:

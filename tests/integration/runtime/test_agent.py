@@ -91,7 +91,7 @@ async def test_a_daemon_that_is_killed_adopts_its_containers(rig: Rig, host: Hos
         assert await asyncio.to_thread(left_on_host, host) == 0
 
 
-async def test_an_engine_that_is_killed_is_no_death(rig: Rig, host: Host) -> None:
+async def test_tasks_survive_a_killed_engine(rig: Rig, host: Host) -> None:
     """With live-restore the containers go on, and so do their attempts."""
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(an_entry(image=IMAGE, command=OBEYS),))

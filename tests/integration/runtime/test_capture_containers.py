@@ -59,7 +59,9 @@ def check_accounts(path: Path) -> None:
 
 
 @pytest.mark.parametrize("mode", ["wal", "delete"])
-async def test_sqlite_keeps_its_sum(rig: DockerRig, tmp_path: Path, mode: str) -> None:
+async def test_a_capture_of_a_busy_sqlite_database_is_consistent(
+    rig: DockerRig, tmp_path: Path, mode: str
+) -> None:
     """A copy taken during transfers has only whole transactions."""
     data, clock = tmp_path / "data", SystemClock()
     await asyncio.to_thread(data.mkdir)

@@ -1,4 +1,4 @@
-"""A real engine shows every field of a create request again, as it was told."""
+"""A real engine reports every field of a create request as it was sent."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ def spoken(version: str) -> tuple[int, int]:
     return int(major), int(minor)
 
 
-async def test_the_engine_shows_all_that_it_was_told(rig: DockerRig, network: str) -> None:
+async def test_a_maximal_spec_runs_and_is_reported_unchanged(rig: DockerRig, network: str) -> None:
     """A container of a maximal spec shows every field again, and runs with it."""
     async with rig.runtime() as runtime:
         volume = rig.name()
@@ -269,7 +269,7 @@ def test_every_field_is_shown_again_by_the_engine(rig: DockerRig) -> None:
     assert len(seen) > 70, seen
 
 
-async def test_an_empty_command_is_not_the_images(rig: DockerRig) -> None:
+async def test_an_empty_command_clears_the_images_command(rig: DockerRig) -> None:
     """Clearing the command leaves the image's entry point, here none: so nothing to run."""
     async with rig.runtime() as runtime:
         identity = rig.request().identity
@@ -279,7 +279,7 @@ async def test_an_empty_command_is_not_the_images(rig: DockerRig) -> None:
         assert "no command" in refused.message.lower()
 
 
-async def test_a_limit_that_the_kernel_does_not_have_is_told(rig: DockerRig) -> None:
+async def test_a_limit_that_the_kernel_lacks_is_reported(rig: DockerRig) -> None:
     """The engine drops it and only warns, as of weights of block I/O here; others are kept."""
     limits = ResourceLimits(cpu_shares=512, cpu_millis=10_000_000, blkio=BlkioLimits(weight=300))
     async with rig.runtime() as runtime:

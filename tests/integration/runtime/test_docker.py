@@ -124,7 +124,7 @@ async def test_a_missing_device_is_refused(rig: DockerRig) -> None:
         assert refused.kind is RefusalKind.DEVICE_MISSING
 
 
-async def test_a_container_that_needs_too_much_memory_is_told_apart(rig: DockerRig) -> None:
+async def test_an_oom_kill_is_reported_as_such(rig: DockerRig) -> None:
     """The kernel's kill shows as such, with its event."""
     async with rig.runtime() as runtime, runtime.events() as events:
         # A shell variable that doubles until the limit is reached.
@@ -247,7 +247,7 @@ async def engine_pid(host: Host) -> int:
     return pid
 
 
-async def test_an_engine_that_does_not_answer_is_a_deadline(rig: DockerRig) -> None:
+async def test_a_frozen_engine_gives_a_timeout_error(rig: DockerRig) -> None:
     """A frozen engine is told apart from one that is away, and works again when it goes on."""
     runtime = DockerRuntime(rig.host.docker_socket, answer_timeout_s=1.0)
     async with rig.runtime() as patient:
@@ -286,7 +286,7 @@ async def test_a_command_may_leave_its_input_unread(rig: DockerRig) -> None:
             await asyncio.wait({writing})
 
 
-async def test_a_start_that_finds_no_room_is_told_so(rig: DockerRig) -> None:
+async def test_a_start_times_out_waiting_for_a_concurrency_slot(rig: DockerRig) -> None:
     """Creates and starts wait for others so long and no longer; looks do not wait for them."""
     absent = ImageOptions("dray-test/absent:1")  # the engine makes late what nobody waits for
     runtime = DockerRuntime(rig.host.docker_socket, answer_timeout_s=1.0)
@@ -321,7 +321,7 @@ async def test_close_does_not_wait_for_a_frozen_engine_for_ever(rig: DockerRig) 
     assert {type(each) for each in done} <= {DeadlineExceeded, Unavailable}
 
 
-async def test_what_is_no_engine_is_unavailable(tmp_path: Path, abandoned: Path) -> None:
+async def test_a_missing_or_dead_socket_raises_unavailable(tmp_path: Path, abandoned: Path) -> None:
     """No socket, and a socket that nobody serves any more, are an engine that is away."""
     for path in (tmp_path / "absent.sock", abandoned):
         runtime = DockerRuntime(path)
@@ -387,7 +387,7 @@ async def test_a_paused_container_can_be_stopped(rig: DockerRig) -> None:
 # ---- registries ----------------------------------------------------------------------------------
 
 
-async def test_a_registry_that_wants_a_password(
+async def test_a_private_registry_needs_the_right_credentials(
     rig: DockerRig, engine_host: tuple[Host, Registry], tmp_path: Path
 ) -> None:
     """Without, or with wrong credentials the pull is denied; with the right ones it is not."""
@@ -415,7 +415,7 @@ def _pushed(registry: Registry, host: Host, name: str) -> str:
     return reference
 
 
-async def test_a_registry_that_is_not_there(rig: DockerRig) -> None:
+async def test_a_refused_registry_connection_is_retryable(rig: DockerRig) -> None:
     """A refused connection is the registry's trouble, and may pass."""
     async with rig.runtime() as runtime:
         refused = await runtime.pull(ImageOptions("127.0.0.1:1/web:1"))
@@ -423,7 +423,7 @@ async def test_a_registry_that_is_not_there(rig: DockerRig) -> None:
         assert (refused.kind, refused.retryable) == (RefusalKind.REGISTRY_UNREACHABLE, True)
 
 
-async def test_a_registry_that_hangs(rig: DockerRig) -> None:
+async def test_a_hanging_registry_is_reported_as_unreachable(rig: DockerRig) -> None:
     """A registry that accepts and says nothing ends as unreachable, the engine being well."""
     silent = await asyncio.to_thread(rig.host.popen, ["busybox", "nc", "-l", "-p", "5999"])
     runtime = DockerRuntime(rig.host.docker_socket, pull_silence_max_s=SILENCE_MAX_S)
@@ -437,7 +437,7 @@ async def test_a_registry_that_hangs(rig: DockerRig) -> None:
         await asyncio.to_thread(silent.end)
 
 
-async def test_refresh_asks_again_after_its_time(
+async def test_policy_refresh_pulls_again_after_its_interval(
     rig: DockerRig, engine_host: tuple[Host, Registry], tmp_path: Path
 ) -> None:
     """The engine itself remembers when an image was refreshed, so a new daemon knows as well."""

@@ -68,7 +68,7 @@ async def test_writes_that_survive_a_power_cut_are_kept(tmp_path: Path, flush: s
             assert (await node.read("shop_db.lost", "wal")).startswith(bytes(512) + b"x")
 
 
-async def test_failover_and_back(tmp_path: Path) -> None:
+async def test_failover_and_failback_stay_incremental(tmp_path: Path) -> None:
     """Streams stay incremental in every direction, and only diverged data is kept."""
     async with (
         open_node(tmp_path / "a") as a,
@@ -128,7 +128,9 @@ async def test_a_revert_keeps_data_that_equals_a_later_snapshot(tmp_path: Path) 
         assert await node.read("shop_db.kept") == b"later"
 
 
-async def test_a_docker_volume_that_was_removed_by_hand(tmp_path: Path, monkeypatch) -> None:
+async def test_a_manually_removed_docker_volume_is_recreated_over_its_data(
+    tmp_path: Path, monkeypatch
+) -> None:
     """It is created again over its data; one that a user has created instead is never used."""
     monkeypatch.setattr(Conversions, "check_space_in_engine", AsyncMock())  # the engine is a fake
     request = build_volume_request(DB.spec, DB.project, CLUSTER_ID)
@@ -150,7 +152,9 @@ async def test_a_docker_volume_that_was_removed_by_hand(tmp_path: Path, monkeypa
             assert await node.read() == b"orders"
 
 
-async def test_cut_and_slow_streams(tmp_path: Path) -> None:
+async def test_truncated_streams_are_discarded_and_stalled_ones_block_nothing(
+    tmp_path: Path,
+) -> None:
     """Only a whole stream counts, and a stalled one holds up nothing but its own removal."""
     async with open_node(tmp_path / "a") as a, open_node(tmp_path / "b") as b:
         await a.create()
@@ -180,7 +184,7 @@ async def test_cut_and_slow_streams(tmp_path: Path) -> None:
         assert list_ids(await a.do("PRUNE", remove_ids=("s1",))) == []
 
 
-async def test_a_full_pool(tmp_path: Path) -> None:
+async def test_a_full_pool_reserves_space_for_containers_and_later_grows(tmp_path: Path) -> None:
     """It leaves the last space to containers, survives `fstrim`, and grows once it may."""
     async with open_node(tmp_path, size_bytes=256 * MIB) as node:
         await node.create()
@@ -233,7 +237,7 @@ async def test_writes_count_before_their_transaction_is_committed(tmp_path: Path
         assert before_bytes - await node.pool.ensure_space() >= 120 * MIB
 
 
-async def test_one_loop_device(tmp_path: Path) -> None:
+async def test_a_pool_is_attached_to_only_one_loop_device(tmp_path: Path) -> None:
     """A pool that is still mounted elsewhere is not attached again; leftovers go at the start."""
     async with open_node(tmp_path) as node:
         await node.create()
@@ -258,7 +262,9 @@ async def test_one_loop_device(tmp_path: Path) -> None:
     assert await run("losetup", "--associated", tmp_path / "pool/pool.img") == ""
 
 
-async def test_a_node_without_a_pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_node_without_a_pool_keeps_plain_volumes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Its volumes stay plain, and commands create nothing."""
     monkeypatch.setattr(blocking.shutil, "which", lambda *_, **__: None)
     async with open_node(tmp_path) as node:
@@ -278,7 +284,7 @@ async def test_a_node_without_a_pool(tmp_path: Path, monkeypatch: pytest.MonkeyP
         assert await asyncio.to_thread(os.listdir, tmp_path) == []
 
 
-def test_age_survives_clock_jumps() -> None:
+def test_snapshot_age_survives_clock_jumps() -> None:
     """Within a boot the wall clock is ignored; after a reboot the age is at least the uptime."""
     record = SnapshotRecord("shop", "db", "first", "boot-1", 100.0, 5_000.0)
     assert record.compute_age_s("boot-1", 130.0, 0.0) == 30.0

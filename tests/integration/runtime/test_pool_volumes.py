@@ -40,7 +40,9 @@ TARGET = VolumeTarget("", "shop_db", "shop")
 COUNTS = Program(("sh", "-c", "while :; do echo >>/data/n; echo >>/wal/n; done"), FakeProgram())
 
 
-async def test_existing_features(rig: DockerRig, tmp_path: Path) -> None:
+async def test_a_pooled_volume_supports_all_plain_volume_operations(
+    rig: DockerRig, tmp_path: Path
+) -> None:
     """The image's files, listing, archives, restores and removal work as on a plain volume."""
     async with open_node(tmp_path, rig) as node:
         await node.create()
@@ -78,7 +80,9 @@ async def test_existing_features(rig: DockerRig, tmp_path: Path) -> None:
         assert await node.list_directory("volumes", "snapshots", "staging", "incoming") == []
 
 
-async def test_running_writers(rig: DockerRig, tmp_path: Path) -> None:
+async def test_snapshots_under_running_writers_are_consistent(
+    rig: DockerRig, tmp_path: Path
+) -> None:
     """Snapshots and backups of two volumes are of one instant; a used volume is not replaced."""
     async with open_node(tmp_path, rig) as node:
         node.pauses.find_cgroup = find_cgroup_from_outside
@@ -187,7 +191,7 @@ async def remove_quickly(path: str) -> None:
     await (await asyncio.create_subprocess_exec("rm", "-rf", path)).wait()
 
 
-async def test_interrupted_changes(
+async def test_an_interrupted_change_keeps_data_and_can_be_retried(
     rig: DockerRig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a crash at any step the volume has its data, and the command can be repeated."""
@@ -225,7 +229,9 @@ async def test_interrupted_changes(
                 break
 
 
-async def test_conversion_and_leaving(rig: DockerRig, tmp_path: Path) -> None:
+async def test_conversion_and_leaving_keep_data_and_metadata(
+    rig: DockerRig, tmp_path: Path
+) -> None:
     """Metadata survives both directions, and a node that leaves keeps all data in plain volumes."""
     async with open_node(tmp_path, rig) as node:
         await node.create(is_replicated=False)
@@ -261,7 +267,7 @@ async def test_conversion_and_leaving(rig: DockerRig, tmp_path: Path) -> None:
         assert (status.st_uid, status.st_gid, status.st_mode & 0o777) == (70, 71, 0o700)
 
 
-def test_a_power_cut_of_a_lab_host(engine_host) -> None:
+def test_the_pool_remounts_with_its_data_after_a_power_cut(engine_host) -> None:
     """Its loop device goes, and the pool mounts again with its data."""
     host, _ = engine_host
     code = (

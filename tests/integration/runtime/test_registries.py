@@ -158,7 +158,7 @@ TROUBLE = {
 }
 
 
-async def test_trouble_of_a_registry_is_told_apart(
+async def test_registry_errors_are_classified_as_transient_or_final(
     rig: DockerRig, double: tuple[str, Path]
 ) -> None:
     """What may pass is tried again; what needs somebody to act is not."""
@@ -172,7 +172,9 @@ async def test_trouble_of_a_registry_is_told_apart(
     assert told == TROUBLE, found
 
 
-async def test_a_proxy_that_forbids_an_image(rig: DockerRig, double: tuple[str, Path]) -> None:
+async def test_an_image_forbidden_by_a_proxy_is_a_final_error(
+    rig: DockerRig, double: tuple[str, Path]
+) -> None:
     """Newer engines say "does not exist or may require a login": both are final."""
     async with rig.runtime() as runtime:
         found = await runtime.pull(ImageOptions(f"{double[0]}/manifests-403-html:1"))

@@ -100,7 +100,7 @@ async def ready(client: Client) -> None:
             await asyncio.sleep(0.05)
 
 
-async def test_what_is_asked_runs_and_survives_the_leaders_death(
+async def test_a_deployment_survives_the_leaders_death(
     start: Callable[[int, int], Schedulers],
 ) -> None:
     """Replicas are placed apart; the leader is killed; the next one plans in time, once each.
@@ -173,7 +173,7 @@ async def test_a_leader_that_stops_hands_over_at_once(
 
 
 @pytest.mark.timeout(120)
-async def test_a_restored_store_stops_nothing_and_is_told(
+async def test_a_restored_store_stops_no_task_and_is_logged(
     etcd: EtcdCluster, tmp_path: Path, start: Callable[[int, int], Schedulers]
 ) -> None:
     """Etcd goes back to a backup from before a scale-up: no task ends, nobody leads, the log says.
@@ -286,7 +286,9 @@ async def test_a_leader_that_slept_through_its_lease_cannot_write(
     )
 
 
-async def test_without_the_fence_it_could(etcd: EtcdCluster, tmp_path: Path) -> None:
+async def test_a_stale_leader_can_write_if_fencing_is_disabled(
+    etcd: EtcdCluster, tmp_path: Path
+) -> None:
     """The same leader without the fence writes: so the test before this one can fail."""
     assert await _stopped_past_its_lease(etcd, tmp_path / "leader", has_fence=False) == (
         "ended Committed",

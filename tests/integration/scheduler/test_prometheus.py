@@ -29,7 +29,9 @@ NO_SERVICES: dict[str, AssignedTask | None] = {}
     [(REPLY % 7, MetricValue(7.0)), (b"x" * 100_000, None)],
     ids=["one", "large"],
 )
-async def test_a_prometheus_is_asked(body: bytes, expected: MetricValue | None) -> None:
+async def test_prometheus_queries_are_escaped_bounded_and_allowlisted(
+    body: bytes, expected: MetricValue | None
+) -> None:
     """The query is escaped, and an answer without end is cut off. Nobody is asked unallowed."""
     paths = []
 
@@ -78,7 +80,7 @@ class Relays:
         yield REPLY % 7
 
 
-async def test_a_service_of_the_project_is_asked_in_its_container() -> None:
+async def test_a_projects_own_prometheus_is_queried_in_its_container() -> None:
     """By its name and port; one without replicas is told."""
     relays, services = Relays(), {"prometheus": TASK, "new": None}
     answers = [

@@ -81,7 +81,7 @@ def schedulers(etcd1: EtcdCluster, tmp_path: Path) -> Iterator[Schedulers]:
         made.end()
 
 
-def test_what_is_written_on_one_is_read_on_the_other(schedulers: Schedulers) -> None:
+def test_a_write_on_one_scheduler_is_read_on_the_other(schedulers: Schedulers) -> None:
     """Every scheduler serves everything, with the leader's knowledge."""
     with schedulers.client() as both:
         schedulers.leader(both)

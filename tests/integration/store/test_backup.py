@@ -167,7 +167,7 @@ def test_a_manager_whose_folder_is_a_disk_of_its_own_is_restored(
         subprocess.run(["umount", str(layout.manager_directory)], check=True)
 
 
-def test_a_file_that_is_no_good_changes_nothing(manager: StoreMachine, tmp_path: Path) -> None:
+def test_an_invalid_backup_file_changes_nothing(manager: StoreMachine, tmp_path: Path) -> None:
     """Each kind is told in one sentence, and a machine keeps what it has."""
     _write(manager, "/a", "/b", "/c", "/d")
     file = tmp_path / "cluster.backup"

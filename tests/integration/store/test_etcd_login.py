@@ -70,7 +70,7 @@ async def test_a_user_reads_writes_watches_and_holds_leases(etcd: EtcdCluster) -
         await store.close()
 
 
-async def test_a_log_in_that_ran_out_is_made_again(etcd: EtcdCluster) -> None:
+async def test_an_expired_login_is_renewed(etcd: EtcdCluster) -> None:
     """The server forgets the token; calls and new watches go on as if nothing had happened."""
     store, forgotten = client(etcd), client(etcd)
     try:

@@ -18,7 +18,7 @@ from tests.lab.etcd import EtcdCluster
 
 @pytest.mark.timeout(180)
 @pytest.mark.parametrize("fault", [black_holed, cut_from_peers])
-def test_nothing_is_lost_nor_doubled(
+def test_a_watch_neither_loses_nor_repeats_changes_in_a_partition(
     lab: Lab, tmp_path: Path, fault: Callable[[World], None]
 ) -> None:
     """The follower's server is silent, or knows no other one: it goes on with the next."""

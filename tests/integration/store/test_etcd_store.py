@@ -257,7 +257,7 @@ async def _is_cut(cluster: EtcdCluster, pings: Pings) -> bool:
     return True
 
 
-async def test_etcd_bears_our_pings(etcd1: EtcdCluster) -> None:
+async def test_etcd_tolerates_the_clients_keepalive_pings(etcd1: EtcdCluster) -> None:
     """An idle connection is kept, where one with the pings of our own servers is cut."""
     theirs, ours = await asyncio.gather(_is_cut(etcd1, ETCD_PINGS), _is_cut(etcd1, PINGS))
     assert (theirs, ours) == (False, True)
@@ -307,7 +307,9 @@ async def test_write_to_a_silent_server_is_ambiguous(etcd1: EtcdCluster) -> None
 
 
 @pytest.mark.parametrize("end", ["pause", "kill"])
-async def test_write_that_applies_once_is_sent_again(etcd3: EtcdCluster, end: str) -> None:
+async def test_an_idempotent_write_is_retried_across_an_etcd_election(
+    etcd3: EtcdCluster, end: str
+) -> None:
     """The leader of etcd goes while writes are on their way: each is answered, and applied once.
 
     Each compares that its key is not there. What a paused leader still held it proposes when it
@@ -358,7 +360,7 @@ async def test_write_without_a_connection_is_not_ambiguous(etcd1: EtcdCluster) -
         await put(store, key)
 
 
-async def test_that_all_of_etcd_is_away_is_said_soon(etcd3: EtcdCluster) -> None:
+async def test_a_total_etcd_outage_is_reported_quickly(etcd3: EtcdCluster) -> None:
     """Whoever may wait for an hour is told after a second, and served again when it is back."""
     ends = [parse_host_port(end) for end in etcd3.endpoints]
     limits = EtcdTimeouts(call_s=3_600.0, all_unreachable_s=1.0)
@@ -454,7 +456,7 @@ async def test_restored_store_that_has_caught_up_is_noticed(
                     await _next(watch)
 
 
-async def test_compaction_while_nobody_reads_is_said(etcd1: EtcdCluster) -> None:
+async def test_a_paused_reader_is_notified_of_compaction(etcd1: EtcdCluster) -> None:
     """A reader that gave up its stream and comes back too late is told, not fed a gap."""
     prefix = new_prefix()
     async with client(etcd1) as store:
@@ -476,7 +478,7 @@ def small_etcd(tmp_path: Path) -> Iterator[EtcdCluster]:
         yield cluster
 
 
-async def test_full_store_says_so(small_etcd: EtcdCluster) -> None:
+async def test_a_full_store_refuses_writes_with_a_remedy(small_etcd: EtcdCluster) -> None:
     """Writes and lease grants are refused as such, with the way out; reads and watches go on."""
     prefix = new_prefix()
     async with client(small_etcd) as store:

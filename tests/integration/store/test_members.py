@@ -54,7 +54,7 @@ def shown_by(machine: StoreMachine) -> bytes | None:
 
 
 @pytest.mark.timeout(180)
-def test_a_store_grows_to_three_and_outlives_one(three: list[StoreMachine]) -> None:
+def test_etcd_grows_to_three_members_and_survives_losing_one(three: list[StoreMachine]) -> None:
     """Each machine takes writes; with one gone the two others go on, and it can be replaced."""
     first, second, third = three
     found(first)
@@ -76,7 +76,7 @@ def test_a_store_grows_to_three_and_outlives_one(three: list[StoreMachine]) -> N
 
 
 @pytest.mark.timeout(180)
-async def test_the_status_is_of_the_servers_of_this_moment(
+async def test_the_status_lists_the_current_members(
     three: list[StoreMachine], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Keys are retired by it, so one that has just joined counts, and one just removed does not."""
@@ -112,7 +112,7 @@ async def test_the_status_is_of_the_servers_of_this_moment(
         await store.close()
 
 
-def test_a_join_that_broke_off_goes_on(three: list[StoreMachine]) -> None:
+def test_an_interrupted_join_resumes(three: list[StoreMachine]) -> None:
     """A repeated call finds its entry; meanwhile no other machine can join, and is told why."""
     first, second, third = three
     found(first)
@@ -177,7 +177,7 @@ def test_a_new_certificate_is_shown_without_a_restart(three: list[StoreMachine])
     assert write(first, "/after")
 
 
-def test_a_stranger_gets_nowhere(three: list[StoreMachine], tmp_path: Path) -> None:
+def test_a_certificate_of_another_ca_is_rejected(three: list[StoreMachine], tmp_path: Path) -> None:
     """A certificate of another authority is of no use, neither to a client nor to a server."""
     first, second, _ = three
     found(first)

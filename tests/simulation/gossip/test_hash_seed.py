@@ -24,6 +24,6 @@ def trace(hash_seed: str) -> str:
     return result.stdout
 
 
-def test_the_same_in_every_process() -> None:
+def test_simulations_are_independent_of_the_hash_seed() -> None:
     """Processes that hash texts differently run the same worlds, effect by effect."""
     assert trace("1") == trace("2") != ""

@@ -29,7 +29,7 @@ def held(cluster: GossipCluster, name: str) -> dict[MemberState | None, int]:
 
 
 @pytest.mark.timeout(600)
-def test_a_minute_of_a_thousand_nodes() -> None:
+def test_gossip_stays_cheap_and_accurate_with_a_thousand_nodes() -> None:
     """Cheap at rest; the dead are found by all, a fact reaches all, nobody else is suspected."""
     cluster = large_cluster(NODES, seed=1)
     world = cluster.world

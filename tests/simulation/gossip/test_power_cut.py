@@ -1,4 +1,4 @@
-"""How soon a machine without power is suspected, and that a short silence buries nobody."""
+"""A node without power is suspected soon, and a short silence is not taken for death."""
 
 from __future__ import annotations
 
@@ -26,7 +26,9 @@ def settled(size: int, seed: int, *, has_echoes: bool = True) -> GossipCluster:
 @pytest.mark.parametrize(("has_echoes", "limit_s"), [(True, 0.7), (False, 2.5)])
 @pytest.mark.parametrize("size", [2, 3, 5])
 @pytest.mark.parametrize("number", range(8))
-def test_all_suspect_it(number: int, size: int, *, has_echoes: bool, limit_s: float) -> None:
+def test_all_nodes_soon_suspect_a_powered_off_node(
+    number: int, size: int, *, has_echoes: bool, limit_s: float
+) -> None:
     """With ICMP it does not matter whose turn it is."""
     cluster = settled(size, number, has_echoes=has_echoes)
     cluster.world.crash(cluster.host("n1"))

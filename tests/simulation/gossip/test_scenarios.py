@@ -12,7 +12,9 @@ SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", SCENARIOS, ids=lambda path: path.stem)
-def test_scenario(path: Path, request: pytest.FixtureRequest) -> None:
+def test_each_scenario_prints_its_recorded_output(
+    path: Path, request: pytest.FixtureRequest
+) -> None:
     """A scenario's commands print what its file says."""
     expected = path.read_text()
     printed = run_text(expected)
@@ -25,6 +27,6 @@ def test_scenario(path: Path, request: pytest.FixtureRequest) -> None:
     )
 
 
-def test_there_are_scenarios() -> None:
+def test_scenario_files_are_found() -> None:
     """The folder is found, and not empty."""
     assert len(SCENARIOS) >= 3

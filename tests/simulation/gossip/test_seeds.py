@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.simulation.gossip.seeded_runs import broken_in
 
 
-def test_views_become_whole_and_equal(seed: int, replay: str) -> None:
+def test_views_converge_after_any_faults(seed: int, replay: str) -> None:
     """After any faults the dead are found, the living are held alive, and all views are equal."""
     print(replay)  # shown with a failure, also with one of the core's own assertions
     broken, _ = broken_in(seed)

@@ -34,7 +34,7 @@ def time_to_all_s(cluster: GossipCluster, publisher: str, value: bytes) -> float
 
 
 @pytest.mark.parametrize(("seed_number", "loss"), [(1, 0.0), (2, 0.0), (3, 0.03), (4, 0.03)])
-def test_an_update_leaves_nobody_out(seed_number: int, loss: float) -> None:
+def test_an_update_reaches_every_node(seed_number: int, loss: float) -> None:
     """Updates of 64 nodes, one upon the other, are everywhere soon, also when packets are lost."""
     cluster = large_cluster(NODES, seed_number)
     cluster.world.quality = LinkQuality(loss=loss, delay_max_s=0.02)

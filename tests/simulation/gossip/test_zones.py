@@ -32,7 +32,9 @@ def list_lost_with_zone(sites: Sites) -> list[str]:
 @pytest.mark.parametrize(
     ("sizes", "behind_nat"), [((1, 2), ""), ((6, 2, 2), ""), ((2, 7), ""), ((3, 3), "b")]
 )
-def test_a_zone_is_cut_off_and_returns(sizes: tuple[int, ...], behind_nat: str) -> None:
+def test_a_partitioned_zone_returns_without_harming_any_node(
+    sizes: tuple[int, ...], behind_nat: str
+) -> None:
     """Whatever its share of the cluster. Its nodes keep seeing each other."""
     sites = Sites(1, sizes, behind_nat=behind_nat)
     inside = [name for name in sites.cluster.names if name[0] == "b"]

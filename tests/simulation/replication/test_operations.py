@@ -73,7 +73,7 @@ def test_an_interrupted_operation_ends_well(name, step, fault):
     ("first", "second"),
     list(itertools.product([name for name, s in SCENARIOS.items() if not s.undo], repeat=2)),
 )
-def test_two_operations_at_once_end_well(first, second):
+def test_two_concurrent_operations_finish_safely(first, second):
     """The second one begins at the first and at the last step of the other."""
     steps = SCENARIOS[first].steps
     for step in dict.fromkeys((steps[0], steps[-1])):
@@ -137,7 +137,7 @@ async def skip(*_):
         ),
     ],
 )
-def test_the_checks_bite(monkeypatch, name, broken, kind):
+def test_the_checker_detects_each_broken_rule(monkeypatch, name, broken, kind):
     """Each broken rule is reported as a violation of its kind."""
     for owner, attribute, value in broken:
         monkeypatch.setattr(owner, attribute, value)

@@ -397,8 +397,8 @@ async def remove_holder(world: World) -> None:
         *(lose_witnesses_in_turn, lose_node_during_move, lose_replica, convert_back_without_holder),
     ],
 )
-def test_a_story_has_no_violation(story) -> None:
-    """These are too rare among the seeds, or are the baseline of `test_the_checks_bite`."""
+def test_scripted_scenarios_have_no_violation(story) -> None:
+    """These are too rare among the seeds, or are the baseline of `test_broken_rules_are_caught`."""
     assert run_story(1, story).checker.violations == []
 
 
@@ -439,7 +439,7 @@ def test_a_story_has_no_violation(story) -> None:
         ),
     ],
 )
-def test_the_checks_bite(monkeypatch, story, owner, name, broken, kind) -> None:
+def test_broken_rules_are_caught(monkeypatch, story, owner, name, broken, kind) -> None:
     """Each broken rule is reported as a violation of its kind."""
     monkeypatch.setattr(owner, name, broken)
     monkeypatch.setattr("tests.simulation.replication.world.SETTLE_TIMEOUT_S", 60.0)

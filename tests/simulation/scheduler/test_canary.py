@@ -94,13 +94,15 @@ def lose_both(world: SchedulerWorld) -> None:
 
 @pytest.mark.parametrize("befall", [lose_leader, lose_node, lose_both])
 @pytest.mark.parametrize("number", range(4))
-def test_it_goes_on(number: int, befall: Callable[[SchedulerWorld], None]) -> None:
+def test_a_canary_completes_despite_losses_mid_step(
+    number: int, befall: Callable[[SchedulerWorld], None]
+) -> None:
     """A loss is no failure of the new revision: it gets to the end."""
     assert updated(number, befall) == (RolloutState.COMPLETED, {2})
 
 
 @pytest.mark.parametrize("number", range(4))
-def test_it_is_reverted_twice(number: int) -> None:
+def test_a_canary_can_be_reverted_twice_across_a_leader_loss(number: int) -> None:
     """While the leader is lost, too: the revision before runs, as the newest one."""
 
     def befall(world: SchedulerWorld) -> None:

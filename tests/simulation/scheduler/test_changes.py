@@ -235,7 +235,7 @@ def _tasks(cluster: Cluster, service: str = "web") -> set[TaskId]:
 
 
 @pytest.mark.parametrize("path", VALUES)
-def test_a_change_does_what_its_row_says(path: str) -> None:
+def test_each_field_change_has_its_declared_effect_on_tasks(path: str) -> None:
     """Tasks are replaced if the row says so, and only then; what is refused changes nothing."""
     cluster = Cluster()
     cluster.apply(PROJECT)
@@ -258,7 +258,7 @@ def test_a_change_does_what_its_row_says(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", RENAMED)
-def test_another_name_is_another_thing(path: str) -> None:
+def test_renaming_a_resource_replaces_its_tasks(path: str) -> None:
     """Tasks that use it are replaced; a volume that nobody names any more keeps its data."""
     cluster = Cluster()
     cluster.apply(PROJECT)
@@ -313,7 +313,7 @@ def test_another_name_of_a_project_is_another_project() -> None:
 
 
 @pytest.mark.parametrize("path", NOT_CARRIED_OUT)
-def test_what_is_not_carried_out_changes_nothing(path: str) -> None:
+def test_an_unsupported_field_is_refused_and_changes_nothing(path: str) -> None:
     """It is refused; once it is carried out, this fails, and the row is tried as the others are."""
     cluster = Cluster()
     cluster.apply(PROJECT)
@@ -330,7 +330,7 @@ def test_what_is_not_carried_out_changes_nothing(path: str) -> None:
     assert _tasks(cluster) == before
 
 
-def test_a_singleton_gets_a_task_of_its_own() -> None:
+def test_becoming_a_singleton_replaces_the_task() -> None:
     """Only what began as a singleton runs by the leader's grants."""
     cluster, one = Cluster(), replace(PROJECT, services=_with_web(mode=ServiceMode(replicas=1)))
     cluster.apply(one)

@@ -22,7 +22,7 @@ def is_found(says: str, first: int) -> bool:
     return any(says in text for seed in seeds for text in broken_in(seed)[0])
 
 
-def test_acts_on_an_unknown_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acting_on_unknown_node_state_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node whose stream is lost, and that a peer still hears, is considered down."""
 
     def is_down(situation: PlanningContext, node_id: NodeId) -> bool:

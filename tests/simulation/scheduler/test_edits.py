@@ -13,7 +13,7 @@ EDITS = 40
 
 
 @pytest.mark.parametrize("world", range(1, 9))
-def test_what_runs_is_what_the_file_says(world: int) -> None:
+def test_running_tasks_match_the_file_after_each_edit(world: int) -> None:
     """Or the edit was refused, and nothing has changed. A world has the same edits each time."""
     outcome = run_edits(world, EDITS)
     assert outcome.wrong == []

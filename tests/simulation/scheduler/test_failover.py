@@ -52,13 +52,13 @@ def replaced_after_s(seed: int, befall: Callable[[SchedulerWorld, SimNode], None
 
 
 @pytest.mark.parametrize("number", SEEDS)
-def test_a_power_cut_of_a_worker(number: int) -> None:
+def test_a_worker_power_cut_fails_over_within_four_seconds(number: int) -> None:
     """Its replicas run elsewhere within four seconds: detection, one plan, one start."""
     assert replaced_after_s(number, lambda _, node: node.power_off()) < 4.0
 
 
 @pytest.mark.parametrize("number", SEEDS)
-def test_a_power_cut_of_the_leaders_host(number: int) -> None:
+def test_a_power_cut_of_the_leaders_host_fails_over_promptly(number: int) -> None:
     """Nobody is told. Nodes find it silent and say so, and the next leader judges at once."""
     has_others = False
 
@@ -76,7 +76,7 @@ def test_a_power_cut_of_the_leaders_host(number: int) -> None:
 
 
 @pytest.mark.parametrize("number", SEEDS)
-def test_the_end_of_a_leader_and_a_node(number: int) -> None:
+def test_losing_the_leader_and_a_node_fails_over_within_twelve_seconds(number: int) -> None:
     """The lease runs out, another scheduler waits for the nodes and judges: twelve seconds."""
 
     def befall(world: SchedulerWorld, node: SimNode) -> None:

@@ -31,7 +31,7 @@ def deploy(cluster: Cluster, pin: ImagePin | None, image: str = "app:1", replica
     return {held.task.task_id for held in cluster.containers(ServiceKey("shop", "web"))}, images
 
 
-def test_adopting_replaces_nothing_and_a_moved_tag_everything() -> None:
+def test_a_first_pin_replaces_no_task_and_a_moved_tag_replaces_all() -> None:
     """Also the tasks from before the first pin."""
     cluster = Cluster()
     tasks, images = deploy(cluster, None)

@@ -1,4 +1,4 @@
-"""A node returns, and the cluster evens itself out, also when its leader ends meanwhile."""
+"""The cluster rebalances when a node returns, also across a leader change."""
 
 from __future__ import annotations
 
@@ -10,6 +10,6 @@ SEEDS = range(12)
 
 
 @pytest.mark.parametrize("seed_number", SEEDS)
-def test_a_returned_node_gets_its_part(seed_number: int) -> None:
+def test_a_returned_node_gets_its_share_of_tasks(seed_number: int) -> None:
     """Within a minute, within the budgets, and no slot is without a task; then nothing is left."""
     assert evened_world(seed_number).broken == []

@@ -10,7 +10,7 @@ from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
 
 
 @pytest.mark.parametrize("number", range(2))
-def test_one_step_for_each_change_of_the_load(number: int) -> None:
+def test_each_load_change_causes_one_scaling_step(number: int) -> None:
     """Where no look falls into a rise and no third leader comes: not a change more, in time."""
 
     async def main(loop: VirtualLoop) -> None:

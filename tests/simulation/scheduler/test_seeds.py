@@ -16,13 +16,13 @@ def test_the_cluster_becomes_what_was_asked(seed: int) -> None:
 
 
 @pytest.mark.parametrize("number", [622, 1850])
-def test_a_singleton_that_never_reached_its_node(number: int) -> None:
+def test_an_undelivered_singleton_moves_after_its_lease_expires(number: int) -> None:
     """The node is cut off as it gets the task, which is given to another one after its grant."""
     assert broken_in(number)[0] == []
 
 
 @pytest.mark.parametrize("number", range(10))
-def test_with_projects_held_as_in_a_large_cluster(number: int, monkeypatch) -> None:
+def test_the_cluster_converges_with_deferred_planning(number: int, monkeypatch) -> None:
     """A new leader plans routine reports late, and nothing else changes."""
     monkeypatch.setattr(reconnection, "HOLD_TASKS_MIN", 0)
     monkeypatch.setattr(reconnection, "HOLD_S_PER_TASK", 1.0)

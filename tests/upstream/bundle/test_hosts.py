@@ -88,7 +88,9 @@ def check_request_and_backups(cluster: Cluster, tmp_path: Path) -> None:
     assert len(cluster.json("volume", "backups", "shop/data")) == 1
 
 
-def test_debian_12_13_and_sid(lab_factory: LabFactory, bundle: Path, tmp_path: Path) -> None:
+def test_the_bundle_runs_on_debian_12_13_and_sid(
+    lab_factory: LabFactory, bundle: Path, tmp_path: Path
+) -> None:
     """Three managers run the newest etcd and the bundle's version."""
     lab = lab_factory(3, releases=("bookworm", "trixie", "sid"))
     with open_cluster(lab) as cluster:
@@ -132,7 +134,9 @@ def test_a_cluster_keeps_its_etcd_version(lab_factory: LabFactory, bundle: Path)
         cluster.wait_for_etcd("3.5")
 
 
-def test_the_oldest_glibc(lab_factory: LabFactory, bundle: Path, tmp_path: Path) -> None:
+def test_the_bundle_runs_on_its_oldest_supported_glibc(
+    lab_factory: LabFactory, bundle: Path, tmp_path: Path
+) -> None:
     """Python loads the glibc that the manifest names, from conda-forge's sysroot."""
     glibc = json.loads((bundle / "bundle.json").read_text())["glibc"]
 
@@ -173,7 +177,9 @@ def test_the_oldest_glibc(lab_factory: LabFactory, bundle: Path, tmp_path: Path)
         check_request_and_backups(cluster, tmp_path)
 
 
-def test_arm64_under_emulation(lab_factory: LabFactory, bundle: Path, tmp_path: Path) -> None:
+def test_the_arm64_bundle_runs_under_emulation(
+    lab_factory: LabFactory, bundle: Path, tmp_path: Path
+) -> None:
     """Python, etcd and restic run in QEMU's user mode; Docker and the network tools are native."""
     (archive,) = build("bundle", "--architecture", "arm64")
     arm64 = unpack(archive, tmp_path / "unpacked")
@@ -204,7 +210,7 @@ def test_arm64_under_emulation(lab_factory: LabFactory, bundle: Path, tmp_path: 
         assert "aarch64" in cluster.dray("version", "--client")
 
 
-def test_the_hosts_certificates(lab_factory: LabFactory, bundle: Path) -> None:
+def test_the_bundle_trusts_the_hosts_ca_certificates(lab_factory: LabFactory, bundle: Path) -> None:
     """`ssl` and `requests` trust the host's file, and Mozilla's list if there is none."""
     host = lab_factory(1, releases=("trixie",), images=()).host(1)
     code = (

@@ -62,7 +62,9 @@ def describe_processes(host: Host) -> tuple[str, list[tuple[str, str]]]:
     return host.exec(["pgrep", "-x", "etcd"]).stdout, containers
 
 
-def test_upgrade_from_the_package_before_bundles(lab_factory: LabFactory) -> None:
+def test_upgrading_from_a_pre_bundle_package_keeps_containers_running(
+    lab_factory: LabFactory,
+) -> None:
     """Containers and etcd keep running, and dpkg removes no release that is in use."""
     earlier, (archive, package) = build_earlier_package(), build("package", "--format", "deb")
     version = archive.name.split("-")[1]
@@ -111,7 +113,7 @@ def test_upgrade_from_the_package_before_bundles(lab_factory: LabFactory) -> Non
         check_runs("99.0.0")
 
 
-def test_rpm(tmp_path: Path) -> None:
+def test_the_rpm_keeps_the_previous_release_on_upgrade_and_removes_both(tmp_path: Path) -> None:
     """An upgrade keeps the previous release; removal from a host that is no node removes both."""
     for name in ("upper", "work", "root"):
         (tmp_path / name).mkdir()

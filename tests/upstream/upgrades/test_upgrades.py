@@ -118,7 +118,7 @@ def list_etcd_versions(world):
     return {member["version"] for member in json.loads(world.dray("status --format json"))["etcd"]}
 
 
-def test_old_nodes_are_named(world, bundle):
+def test_nodes_too_old_to_upgrade_themselves_are_named(world, bundle):
     """Without --ssh nothing changes."""
     assert "too old to upgrade themselves: n11" in world.dray(f"upgrade {bundle}", 1)
 

@@ -21,7 +21,9 @@ services:
 
 
 @pytest.mark.timeout(600)
-def test_replicas_backups_and_a_stuck_revert_go_on(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_replicas_backups_and_a_stuck_revert_survive_the_upgrade(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """No container restarts, what the earlier release saved is usable, and its revert finishes."""
     lab = lab_factory(2)
     first, second = lab.hosts

@@ -201,7 +201,7 @@ def check_viewer_cannot_act(browser, cluster, directory):
     assert cluster.json("history", "shop/db")[0]["revision"] == before
 
 
-def test_dashboard(lab_factory, tmp_path):
+def test_an_admin_can_use_every_action_and_a_viewer_none(lab_factory, tmp_path):
     """An admin finds a crash and uses every action; a used link and a viewer get nowhere."""
     lab = lab_factory(4)  # a node has addresses for 508 tasks
     with (

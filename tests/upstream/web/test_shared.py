@@ -186,7 +186,7 @@ def list_checks(team):
     }
 
 
-def test_shared_dashboard(lab_factory, tmp_path, subtests):
+def test_admin_tenant_and_viewer_use_the_shared_dashboard(lab_factory, tmp_path, subtests):
     """An admin, a tenant and a viewer use it on a busy cluster."""
     lab = lab_factory(3)
     with set_up_team(lab, tmp_path) as team:
@@ -197,7 +197,7 @@ def test_shared_dashboard(lab_factory, tmp_path, subtests):
         assert not [line for line in logs.splitlines() if "dashboard's server" in line]
 
 
-def test_power_cuts(lab_factory, tmp_path):
+def test_the_dashboard_handles_the_loss_of_its_node_and_of_quorum(lab_factory, tmp_path):
     """The serving node loses power, and then a second of the three managers."""
     lab = lab_factory(3)
     with joined_cluster_on(lab, 3) as cluster, chromium_with_names(lab, tmp_path) as browser:

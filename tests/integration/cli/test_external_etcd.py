@@ -19,7 +19,7 @@ WITHOUT_RESTORE = "#!/bin/sh\necho 'Error: unknown flag: --data-dir' >&2\nexit 1
 
 
 @pytest.mark.parametrize("has_etcdutl", [False, True], ids=["etcd 3.4", "etcd 3.6"])
-def test_restore(tmp_path: Path, has_etcdutl: bool) -> None:
+def test_the_documented_etcd_restore_command_works(tmp_path: Path, has_etcdutl: bool) -> None:
     """The command as it stands there, with other paths, makes a member's data of a snapshot."""
     found = re.search(r"^ *(\S.* snapshot restore FILE (?:.*\\\n)*.*)$", PAGE.read_text(), re.M)
     assert found is not None

@@ -1,4 +1,4 @@
-"""systemd is asked, as a program and by its socket, in the way that it understands."""
+"""dray detects a host shutdown with systemctl, and asks systemd for more time."""
 
 from __future__ import annotations
 
@@ -29,18 +29,22 @@ def systemctl(
     ids=["reboot", "no systemd runs"],
     indirect=["systemctl"],
 )
-async def test_systemctl_tells(stop: HostShutdownKind | None) -> None:
+async def test_systemctl_output_reveals_a_host_shutdown(stop: HostShutdownKind | None) -> None:
     """What `systemctl` prints counts; one that fails means that nothing is known."""
     assert await detect_host_shutdown() is stop
 
 
-async def test_a_machine_without_systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_no_shutdown_is_detected_without_systemd(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Nothing is known, and nothing fails."""
     monkeypatch.setenv("PATH", str(tmp_path))
     assert await detect_host_shutdown() is None
 
 
-async def test_time_is_asked_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_timeout_extension_is_sent_to_systemd(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The unit's socket gets the message that puts the end of its patience off."""
     path = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as systemd:

@@ -1,4 +1,4 @@
-"""`dray run` keeps the daemons of a machine running, and other commands can tell it to end them."""
+"""`dray daemon` keeps a host's daemons running, and other commands can start and stop them."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ async def test_a_daemon_starts_after_the_data_directory_was_removed(machine: Mac
         assert await machine.events(1) == ["start"]
 
 
-async def test_a_daemon_that_ends_is_started_again(machine: Machine) -> None:
+async def test_an_exited_daemon_is_restarted(machine: Machine) -> None:
     """However it ended; the person is told."""
     await machine.get_etcd()
     async with machine.run():
@@ -152,7 +152,7 @@ async def test_other_commands_start_and_stop_daemons(machine: Machine) -> None:
         assert (await machine.events(5))[4:] == ["start"]
 
 
-async def test_a_daemon_of_another_release_ends_nothing(machine: Machine) -> None:
+async def test_a_daemon_of_another_release_does_not_stop_the_supervisor(machine: Machine) -> None:
     """An upgrade restarts what it has; who runs the daemons may be older, or newer."""
     asked: list[str] = []
 
@@ -180,7 +180,7 @@ async def test_a_daemon_of_another_release_ends_nothing(machine: Machine) -> Non
                 await asyncio.sleep(0.01)
 
 
-async def test_without_it_nothing_runs(machine: Machine) -> None:
+async def test_no_daemon_runs_without_the_supervisor(machine: Machine) -> None:
     """A machine can be set up before somebody starts `dray run`; an error then names it."""
     services = machine.services
     assert not await services.is_supervisor_running()
@@ -189,7 +189,7 @@ async def test_without_it_nothing_runs(machine: Machine) -> None:
     assert "run `dray daemon`" in await services.describe_failure("node")
 
 
-async def test_a_machine_has_one(machine: Machine) -> None:
+async def test_a_second_supervisor_is_refused(machine: Machine) -> None:
     """A second one would start everything twice; systemd counts as one.
 
     The first one is started by the older spelling, `dray run`.
@@ -209,7 +209,7 @@ async def _refused(*command: str) -> str:
     return said.decode()
 
 
-async def test_daemons_end_in_order(machine: Machine) -> None:
+async def test_the_scheduler_stops_first_and_etcd_last(machine: Machine) -> None:
     """The scheduler first, so that the node finds the next leader; etcd last."""
     await machine.get_etcd()
     root = machine.layout.root
@@ -241,7 +241,7 @@ except BlockingIOError:
 """
 
 
-async def test_a_daemon_runs_when_somebody_connects(tmp_path: Path) -> None:
+async def test_an_on_demand_daemon_starts_on_a_connection(tmp_path: Path) -> None:
     """Its socket is the same file for all its lives, since containers have mounted it."""
 
     async def ask() -> bytes:
