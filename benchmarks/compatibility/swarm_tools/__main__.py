@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.compatibility.swarm_tools.cluster import SCENES, Scene
-from benchmarks.compatibility.swarm_tools.declarations import ansible, terraform
+from benchmarks.compatibility.swarm_tools.declarative_tools import ansible, terraform
 from benchmarks.compatibility.swarm_tools.services import cronjob, dozzle, portainer_agent
 from benchmarks.support.provenance import about
 

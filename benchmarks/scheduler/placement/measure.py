@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 import numpy as np
 
-from benchmarks.scheduler.placement.hindsight import most_allocated_percent
+from benchmarks.scheduler.placement.gpu_upper_bound import most_allocated_percent
 from benchmarks.scheduler.placement.policies import OURS, POLICIES, RANDOM_POLICIES
 from benchmarks.scheduler.placement.simulate import Policy, fill, open_on_demand, smallest_fleet
 from benchmarks.scheduler.placement.workload import (

@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks.scheduler.placement.__main__ import main
 from benchmarks.scheduler.placement.fgd import FgdPolicy
-from benchmarks.scheduler.placement.hindsight import most_allocated_percent
+from benchmarks.scheduler.placement.gpu_upper_bound import most_allocated_percent
 from benchmarks.scheduler.placement.policies import POLICIES
 from benchmarks.scheduler.placement.rounds import measure_rounds
 from benchmarks.scheduler.placement.simulate import Simulation, fill, open_on_demand, smallest_fleet
