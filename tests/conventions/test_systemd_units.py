@@ -91,7 +91,7 @@ def test_a_unit_restarts_its_daemon_and_allows_a_graceful_stop(program: str) -> 
 
 
 @pytest.mark.parametrize("program", SETTINGS)
-def test_a_unit_makes_the_folders_that_its_daemon_uses(program: str) -> None:
+def test_a_unit_creates_the_directories_that_its_daemon_uses(program: str) -> None:
     """Where the defaults of its settings put them, for nobody else to read."""
     service, found = unit(program)["Service"], settings(program)
     assert isinstance(found, NodeSettings | SchedulerSettings)

@@ -158,7 +158,7 @@ async def test_tokens_work_until_their_ca_retires(authority):
             await joined(made, before, node_id=node_id(4), node_name="n4")
 
 
-async def test_people_with_an_old_certificate_are_named(authority):
+async def test_users_with_an_old_certificate_are_named(authority):
     """By when they last got one; whoever never logged in needs nothing."""
     async with cluster(authority=authority) as made:
         made.limits = PATIENT
@@ -191,7 +191,7 @@ async def test_a_scheduler_that_missed_a_rotation_catches_up(authority):
         assert read_ca_ids(late.trust_bundle) == (new, read_ca_ids(authority.pem)[0])
 
 
-async def test_without_an_authority_there_is_nothing_to_replace():
+async def test_rotation_is_refused_without_a_cluster_ca():
     """A cluster whose certificates are the operator's says so."""
     async with cluster() as made, made.client() as client:
         with pytest.raises(FailedPrecondition, match="issues no certificates"):

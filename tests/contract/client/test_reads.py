@@ -91,7 +91,7 @@ def states(reply: ListTasksResponse) -> list[tuple[int, SlotState]]:
     return [(task.slot.slot, task.state) for task in reply.tasks]
 
 
-async def test_a_task_tells_which_revision_it_runs() -> None:
+async def test_a_task_shows_which_revision_it_runs() -> None:
     """Of those that changed nothing about tasks the newest; and why a slot has none yet."""
     async with cluster() as made, made.client() as client:
         await three_replicas(made, client)
@@ -285,7 +285,7 @@ async def test_a_rollout_under_monitoring_has_not_converged() -> None:
         (Health.STARTING, 0, False, (HEALTH_PENDING_REASON,)),
     ],
 )
-async def test_a_leaders_clock_that_is_set_back_keeps_nobody_waiting(
+async def test_a_leader_clock_set_back_does_not_delay_convergence(
     health: Health, restarts: int, is_converged: bool, problems: tuple[str, ...]
 ) -> None:
     """A task that started in the future by it has no age: one that never ended counts as well."""

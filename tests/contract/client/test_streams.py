@@ -223,7 +223,7 @@ def as_nodes_get_it(made: Cluster, query: LogQuery) -> LogQuery:
     return replace(query, kept_since_unix_s=project.created_unix_s)
 
 
-async def test_followed_logs_go_on_after_a_node_was_away() -> None:
+async def test_followed_logs_resume_after_a_node_outage() -> None:
     """A lost node is asked again for what is left, until it answers; once its user is told."""
     async with cluster() as made, made.client() as client:
         relays = await two_running(made, client)
@@ -588,7 +588,7 @@ async def test_a_watch_sends_current_state_then_every_change(asked: int) -> None
             assert gone.task.slot == a_slot(2)
 
 
-async def test_a_watch_goes_on_with_another_leader() -> None:
+async def test_a_watch_resumes_under_a_new_leader() -> None:
     """It resumes by itself; what was missed meanwhile makes the client forget what it knew."""
     async with cluster() as made, made.client() as client:
         await two_running(made, client)
@@ -607,7 +607,7 @@ async def test_a_watch_goes_on_with_another_leader() -> None:
             await replies.aclose()
 
 
-async def test_a_watch_begun_without_a_leader_goes_on_with_one_elsewhere() -> None:
+async def test_a_watch_started_without_a_leader_moves_to_the_new_leader() -> None:
     """Else it would never tell what nodes report: `dray up` would wait for what runs already."""
     async with cluster(2) as made, made.client(made.schedulers[1]) as client:
         await two_running(made, client)

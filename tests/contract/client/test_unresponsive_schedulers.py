@@ -17,7 +17,7 @@ from tests.contract.client.rig import LIMITS, cluster, project_of, running, with
 from tests.support.builders import a_service, a_slot, a_task, an_id
 
 
-async def test_a_scheduler_that_hangs_keeps_nobody_from_the_others() -> None:
+async def test_a_client_skips_a_hanging_scheduler() -> None:
     """The first one in the list accepts connections and never answers."""
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         address = HostPort("127.0.0.1", hanging.getsockname()[1])

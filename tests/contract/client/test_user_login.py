@@ -175,7 +175,7 @@ async def test_a_certificate_near_expiry_is_renewed(authority, admin):
         await admin.does("whoami")  # its files fit together
 
 
-async def test_an_admin_replaces_the_authority(authority, admin):
+async def test_an_admin_rotates_the_ca(authority, admin):
     """By two commands; the second one renews the access of whoever types it, before."""
     async with administered(authority, admin) as made:
         assert "signs new certificates from now on" in await admin.does("authority", "replace")

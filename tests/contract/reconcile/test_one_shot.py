@@ -39,7 +39,7 @@ def test_a_migration_runs_once_and_then_the_service(keys: dict[str, object]) -> 
     assert [task.slot.service for task in world.all_tasks()] == ["web"]
 
 
-def test_a_migration_that_is_scaled_to_none_keeps_nobody_waiting() -> None:
+def test_a_migration_scaled_to_zero_blocks_no_dependent() -> None:
     """There is nothing that could complete."""
     waits = {"migrate": {"condition": "service_completed_successfully"}}
     world = compose_world(migrate={"scale": 0}, web={"depends_on": waits})

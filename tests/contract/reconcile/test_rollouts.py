@@ -239,7 +239,7 @@ def test_a_rollback_returns_to_the_node_with_the_volume() -> None:
     assert [task.service_revision for task in world.tasks[home]] == [1]
 
 
-def test_an_update_that_adds_data_moves_nobody_before_its_turn() -> None:
+def test_an_update_that_adds_data_moves_no_task_before_its_turn() -> None:
     """The volume is on one node; the tasks that wait have none, and stay."""
     world = a_rollout(3, UpdatePolicy())
     newest = world.services[a_key()]

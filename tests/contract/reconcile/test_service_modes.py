@@ -239,7 +239,7 @@ def test_a_global_job_is_not_run_again_on_a_node_that_returns() -> None:
 # ---- leaving a node
 
 
-def test_a_job_leaves_a_drained_node_before_it_begins_anew() -> None:
+def test_a_job_stops_on_a_drained_node_before_it_restarts_elsewhere() -> None:
     """Two tasks at once would do its work twice."""
     world = World.of(a_record(a_job(1)), nodes=2)
     world.settle()
@@ -339,7 +339,7 @@ def test_a_budget_bounds_what_a_drain_moves_at_once(budget: int | None, at_once:
     assert homes(world) == ({1: [1, 2, 3, 4]} if budget == 0 else {2: [1, 2, 3, 4]})
 
 
-def test_a_drain_without_room_elsewhere_takes_nothing_away() -> None:
+def test_a_drain_without_capacity_elsewhere_stops_no_task() -> None:
     """What finds no other node stays where it is."""
     world = World.of(a_record(a_service(replicas=2)), nodes=1)
     world.settle()

@@ -35,7 +35,7 @@ async def test_item_carries_value_and_revisions(rig: Rig) -> None:
         assert reading.revision == changed
 
 
-async def test_key_made_anew_has_a_new_create_revision(rig: Rig) -> None:
+async def test_a_recreated_key_has_a_new_create_revision(rig: Rig) -> None:
     """A deleted key that is written again is another key: a fence on the old one must fail."""
     async with rig.store() as store:
         await commit(store, rig.put("a"))

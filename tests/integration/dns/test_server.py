@@ -503,7 +503,7 @@ async def test_broken_idle_and_oversized_tcp_connections_are_closed() -> None:
         assert len(list(texts(await rig.ask("web", is_tcp=True)))) == 3
 
 
-async def test_connections_are_bounded() -> None:
+async def test_tcp_connections_are_limited_per_client() -> None:
     """A client has a few connections at most; another client still gets its own."""
     async with a_server() as rig:
         loop = asyncio.get_running_loop()

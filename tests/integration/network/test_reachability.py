@@ -332,7 +332,7 @@ def test_leftovers_of_a_crash_are_put_right(cluster: Cluster) -> None:
     assert unreached(cluster) == []
 
 
-def test_a_tunnel_that_somebody_has_closed_is_noticed(cluster: Cluster) -> None:
+def test_a_firewalled_tunnel_is_reported(cluster: Cluster) -> None:
     """A firewall that drops the tunnel's packets alone is a fault with the port to open."""
     node, other, third = cluster.nodes
     assert [each.ask("unreachable_peers") for each in cluster.nodes] == [[], [], []]

@@ -188,7 +188,7 @@ async def test_a_follower_redirects_the_node_to_the_leader(
             assert node.session.connection.address == address
 
 
-async def test_a_node_tells_that_the_last_leaders_host_is_silent(
+async def test_a_node_reports_that_the_last_leaders_host_is_silent(
     tmp_path: Path, engine: FakeEngine
 ) -> None:
     """Schedulers do not know the node that they run on: the node finds it by the address."""

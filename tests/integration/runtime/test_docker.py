@@ -74,7 +74,7 @@ async def test_a_taken_address_is_refused_until_it_is_free(rig: DockerRig, netwo
         assert await runtime.start(second) == StartResult(second)
 
 
-async def test_anonymous_volumes_go_on_with_the_next_attempt(rig: DockerRig) -> None:
+async def test_the_next_attempt_inherits_anonymous_volumes(rig: DockerRig) -> None:
     """What a program keeps where its image declares a volume outlives a crash, as in Compose."""
     writes = Program(("sh", "-c", "echo kept >/data/note; exit 3"), CHILD)
     reads = Program(("cat", "/data/note"), CHILD)
@@ -168,7 +168,7 @@ async def test_logs_without_a_readable_driver_are_refused(rig: DockerRig) -> Non
             await _lines(runtime, container_id)
 
 
-async def test_followed_logs_break_with_the_engine_and_go_on(rig: DockerRig) -> None:
+async def test_followed_logs_can_resume_after_an_engine_restart(rig: DockerRig) -> None:
     """A killed engine breaks the stream; who asks again since the last line misses nothing."""
     counter = Program(("sh", "-c", "n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done"), CHILD)
     async with rig.runtime() as runtime:

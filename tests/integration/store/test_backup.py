@@ -136,7 +136,7 @@ def test_a_backup_brings_the_cluster_back(
     assert not any(_read(manager, key) for key in schedulers), "a rehearsal would stop them"
 
 
-def test_a_manager_whose_folder_is_a_disk_of_its_own_is_restored(
+def test_a_manager_with_its_data_on_a_separate_disk_is_restored(
     manager: StoreMachine, tmp_path: Path
 ) -> None:
     """It cannot be renamed, and nothing beside it is on the same disk."""

@@ -199,7 +199,7 @@ def old(three: list[StoreMachine], tmp_path: Path) -> tuple[CertificateAuthority
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("late", ["", "n2"], ids=["all", "one late"])
-async def test_writes_go_on_while_the_authority_is_replaced(
+async def test_writes_continue_during_a_ca_rotation(
     three: list[StoreMachine], old: tuple[CertificateAuthority, Path], late: str
 ) -> None:
     """First no server starts again; then one after the other does, and forgets the old one.

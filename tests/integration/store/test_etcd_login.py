@@ -117,7 +117,7 @@ def tls_etcd(tmp_path: Path) -> Iterator[tuple[EtcdCluster, Tls, Tls]]:
         yield cluster, read_authority(authority.ca), read_authority(stranger.ca)
 
 
-async def test_an_authority_and_a_password_are_enough(
+async def test_a_ca_and_a_password_suffice_without_a_client_certificate(
     tls_etcd: tuple[EtcdCluster, Tls, Tls],
 ) -> None:
     """No own certificate is shown; a server of another authority is not spoken to."""

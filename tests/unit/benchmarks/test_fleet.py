@@ -10,7 +10,7 @@ from benchmarks.scheduler.fleet.table import TITLES
 from dray.node.gossip.core.config import SwimParameters
 
 
-def test_every_scenario_exists() -> None:
+def test_every_listed_scenario_has_a_method() -> None:
     """They are called by name."""
     assert TITLES.keys() <= vars(Run).keys()
 

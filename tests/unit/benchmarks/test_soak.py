@@ -673,7 +673,7 @@ def test_each_injected_violation_is_reported_under_its_own_rule(name: str) -> No
 
 
 @pytest.mark.parametrize("name", EXCUSED)
-def test_correct_behaviour_passes(name: str) -> None:
+def test_excused_behaviour_is_no_violation(name: str) -> None:
     """What a fault or a user's request explains is no violation."""
     assert check([*sound_history(), *EXCUSED[name]]) == []
 

@@ -331,7 +331,7 @@ async def _archive(source: Path, entry: str) -> tuple[io.BytesIO, int]:
     return file, archive.content_bytes
 
 
-async def test_a_folder_is_packed_and_unpacked_under_another_name(tmp_path: Path) -> None:
+async def test_a_directory_is_packed_and_unpacked_under_another_name(tmp_path: Path) -> None:
     """What comes out is what went in, under the name that was asked for."""
     import asyncio
 

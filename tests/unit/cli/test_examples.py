@@ -41,7 +41,7 @@ def test_every_command_and_action_has_examples() -> None:
 
 
 @pytest.mark.parametrize("command", EXAMPLES)
-def test_examples_parse(command: str) -> None:
+def test_every_usage_example_parses(command: str) -> None:
     """The real parser accepts each example, as the command that it is listed under."""
     verb, *action = normalize_spelling(command.split())
     for line in EXAMPLES[command]:

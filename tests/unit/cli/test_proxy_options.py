@@ -36,7 +36,7 @@ def parse(*words: str) -> dict[str, tuple[str, ...]]:
     return parse_proxy_flags(parser.parse_args(["enable", *words]))
 
 
-def test_values_are_normalized() -> None:
+def test_proxy_option_lists_are_normalized() -> None:
     """Lists may be separated by commas or lines, and flags repeated."""
     changes = parse(
         *("--trusted-proxies", "2001:DB8::/32,10.0.0.0/8\n10.0.0.0/255.0.0.0"),

@@ -96,7 +96,7 @@ def test_fields_are_of_immutable_types(cls: type[Any]) -> None:
 
 
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
-def test_values_are_hashable(cls: type[Any]) -> None:
+def test_model_values_are_hashable(cls: type[Any]) -> None:
     """A value made of its defaults, and stand-ins for the rest, can be a key."""
     value = example(cls)
     assert hash(value) == hash(example(cls))
@@ -104,7 +104,7 @@ def test_values_are_hashable(cls: type[Any]) -> None:
 
 
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
-def test_fields_are_documented(cls: type[Any]) -> None:
+def test_model_fields_are_documented(cls: type[Any]) -> None:
     """A class of more than a few fields says what each of them means, and names no others."""
     names = {field.name for field in dataclasses.fields(cls)}
     described = documented(cls)

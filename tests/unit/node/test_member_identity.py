@@ -144,7 +144,7 @@ def test_a_reserved_address_is_given_away_last():
     assert not ipam.reserve_addresses(pool, {SLOT: []}, 0.0).reserved
 
 
-def test_reservations_are_bounded():
+def test_address_reservations_of_absent_members_are_limited():
     """Those of the members that left first are dropped."""
     pool = ipam.empty_pool("10.192.4.0/23")
     for number in range(2, 200):

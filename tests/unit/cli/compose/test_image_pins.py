@@ -182,7 +182,7 @@ async def test_replicas_that_differ_or_are_unknown_are_left_alone() -> None:
     assert "did not report its image" in cluster.warnings[1]
 
 
-async def test_what_the_registry_refuses_is_not_pinned() -> None:
+async def test_an_image_that_the_registry_refuses_is_not_pinned() -> None:
     """Not even to a digest on a node, which may be another project's private image."""
     for stored in (None, web()):
         cluster = Cluster(stored)

@@ -262,7 +262,7 @@ async def test_a_restore_is_done_only_if_its_stream_ends_well(ending, state):
     assert calls == [("shop", "data", "ab12", True, ""), ("shop", "data", "ab12", False, "n2")]
 
 
-async def test_markup_stays_text():
+async def test_markup_in_user_text_is_escaped():
     """In names, labels, reasons, log lines and the URL."""
     objects = [*shop(), ObjectChange(task=a_screen_task(9, "web", 4, reason=MARKUP))]
     node = next(change.node for change in objects if change.node)

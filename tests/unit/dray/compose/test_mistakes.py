@@ -35,7 +35,7 @@ def test_all_problems_are_reported_in_file_order() -> None:
     ]
 
 
-def test_problems_are_bounded(check_text) -> None:
+def test_the_number_of_reported_problems_is_limited(check_text) -> None:
     """A file that is wrong everywhere gives a list that a person can read."""
     text = "services:\n" + "".join(f"  s{index}: {{imag: x}}\n" for index in range(1000))
     found = problems_of(text)

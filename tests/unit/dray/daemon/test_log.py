@@ -171,7 +171,7 @@ def test_a_traceback_shows_no_variables(output: _Output) -> None:
     ],
     ids=str,
 )
-def test_secrets_are_hidden(name: str, value: object, shown: object) -> None:
+def test_secrets_are_redacted_from_log_fields(name: str, value: object, shown: object) -> None:
     """Secret names, passwords in URLs, raw bytes and secret types never show."""
     assert redact(value, name) == shown
 

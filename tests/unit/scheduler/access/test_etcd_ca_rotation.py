@@ -94,7 +94,7 @@ def test_etcd_servers_restart_one_at_a_time() -> None:
     assert turns(new, new, new) == [False, False, False]
 
 
-def test_older_releases_keep_the_authority_of_etcd() -> None:
+def test_older_releases_keep_the_etcd_ca() -> None:
     """That of machines and people is replaced all the same, and the reply names them."""
     draft = rotation.add_signing_ca(
         stored(EtcdTlsState(OLD_ID, (OLD_ID,)), None), OF_CLUSTER, NEW, CALL

@@ -337,7 +337,7 @@ def test_an_admin_does_not_deploy_behind_another_teams_route(cluster):
         PublishedPort(80, 7400),
     ],
 )
-def test_a_tenants_port_is_nobody_elses(cluster, wanted):
+def test_a_tenants_port_cannot_be_shared(cluster, wanted):
     """On any node and address."""
     proxy = proxy_project("caddy", Acme(), is_everywhere=False)
     cluster.snapshot = cluster.draft("root", proxy).snapshot_after

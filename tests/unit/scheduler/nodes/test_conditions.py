@@ -134,7 +134,7 @@ def test_a_node_that_nobody_has_seen_since_its_boot_is_absent_after_a_minute(
 
 @pytest.mark.parametrize("stream", [LOST, LONG_LOST, NONE], ids=["lost", "long lost", "none"])
 @pytest.mark.parametrize("reach", [S, R, T])
-def test_with_few_reporters_nobody_is_judged_for_15_s(
+def test_with_few_reporters_no_node_is_marked_down_for_15_s(
     stream: StreamStatus, reach: ReachKind
 ) -> None:
     """It may be the leader that is cut off: it holds, then judges as ever."""

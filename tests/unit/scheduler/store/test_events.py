@@ -43,7 +43,7 @@ def store(ring: Ring, drafts: list[EventDraft], now: float = 5.0) -> int:
     return len(puts)
 
 
-def test_events_are_numbered_and_the_oldest_make_room() -> None:
+def test_events_are_numbered_and_the_oldest_are_evicted() -> None:
     """Sequences grow by one, never more than the limit is kept, and the newest stay."""
     ring: Ring = {}
     for count in (1, 3, 30, 1, 90, 7):

@@ -121,7 +121,7 @@ def test_reset_and_override_tags_record_their_paths() -> None:
     assert document.reset_paths == [("a", "b"), ("a", "c"), ("a", "d", 0)]
 
 
-def test_aliases_are_copies() -> None:
+def test_yaml_aliases_are_independent_copies() -> None:
     """Two places of one anchor do not share a list."""
     tree = _read("a: &x [1]\nb: *x\nc: &y s\nd: *y\n*y : t\n")
     tree["a"].append(2)

@@ -204,7 +204,7 @@ def test_a_batch_is_a_tenth_of_the_workers():
     assert advance(batch, observe(w1="upgraded"), 0.0) == replace(SWITCHING, switched=("m1", "w1"))
 
 
-def test_a_rollback_goes_on_in_an_unhealthy_cluster():
+def test_a_rollback_continues_in_an_unhealthy_cluster():
     """It may be the remedy, and it leaves etcd alone."""
     facts = observe(m1="staged", is_healthy=False)
     assert advance(replace(SWITCHING, is_rollback=True), facts, 5.0).switching == ("m1",)

@@ -199,7 +199,7 @@ def test_the_most_expensive_nodes_are_emptied_first() -> None:
     assert plan_moves(build_placement_view(nodes), budget_moves=1).emptied_nodes == (node_id(2),)
 
 
-def test_what_a_node_saves_must_be_worth_its_moves() -> None:
+def test_a_node_is_emptied_only_if_the_saving_justifies_the_moves() -> None:
     """A tenth of the price is no reason to move half of all tasks."""
     spec = a_service(reservations=reserving(cpus=0.1))
     prices = {1: ("1", 5), 2: ("9", 5)}
