@@ -113,6 +113,8 @@ def _first_unmet_dependency(
             # A sidecar loses its shared namespace when the owner is replaced, so it must follow at
             # once.
             is_ordered = key.service not in record.spec.task.lenders
+            # A new release may need a new service before it listens.
+            is_ordered &= is_update or not _awaits_ports(context, key, other)
             if deployed is not None and is_ordered and not _is_ordered_by_set(context, record, key):
                 reason = _describe_pending_update(context, other, dependency, deployed)
             if not (reason or via or _may_lack_quorum(context, record, key)):
@@ -122,6 +124,15 @@ def _first_unmet_dependency(
         if reason and (dependency.required or not _is_waiting_in_vain(context, key, other)):
             return f"{WAIT_PREFIX}{reason}" + (f" ({via} depends on it)" if via else "")
     return ""
+
+
+def _awaits_ports(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> bool:
+    """Return whether a task of a revision has started, and does not listen yet."""
+    return any(
+        attempt.awaits_ports and context.matches_revision(task, record.revision)
+        for task in _live_tasks(context, key)
+        if (attempt := context.latest_attempt(task))
+    )
 
 
 def _is_ordered_by_set(context: PlanningContext, record: ServiceRecord, other: ServiceKey) -> bool:

@@ -211,7 +211,8 @@ def _rollout_status_of_slot(
         and not new
         and any(context.observed.is_task_broken(item.task.task_id) for item in live),
         lacks_health_check=any(
-            attempt.state is AttemptState.RUNNING and attempt.health is Health.NONE
+            attempt.awaits_ports
+            or (attempt.state is AttemptState.RUNNING and attempt.health is Health.NONE)
             for attempt in attempts
         ),
         has_data=any(_has_slot_data(context, item) for item in new),

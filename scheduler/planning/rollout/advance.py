@@ -7,8 +7,9 @@ assignments each time, so a partly committed step is ordinary input to the next 
 - `parallelism` slots are replaced at once (0: all). A batch is *settled* when each of its new tasks
   is healthy or has failed; the next one begins `delay_s` later. Without a delay, the next slot
   starts as soon as any slot is done, without waiting for the slowest of the batch.
-- A task without a health check serves as soon as it starts, which proves nothing. So the first
-  batch must outlive `monitor_s` before another one begins, and still serve then.
+- That a task without a health check serves proves little. So the first batch must outlive
+  `monitor_s` before another one begins, and still serve then. If the file has no `monitor`, up to a
+  third of the slots are replaced meanwhile, and the last batch is watched only briefly.
 - Slots that are broken and use up the disruption budget go first: the others wait for them.
   Broken members of a set begin together, since none may be healthy alone. A primary goes last.
 - A new task that fails within `monitor_s` after its batch settled counts as a failure. When more
@@ -26,6 +27,7 @@ assignments each time, so a partly committed step is ordinary input to the next 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
@@ -41,6 +43,7 @@ from dray.scheduler.planning.rollout.canary import CanaryInputs, CanaryProgress,
 from dray.scheduler.store.core.records import CanaryVerdict, RolloutBatch, RolloutVerdict
 from dray.views import RolloutState
 
+LAST_WATCH_S: Final = 1.0  # shows a task that cannot run on its node at all
 STORED_BATCHES_MAX: Final = 1_000  # batches in a verdict; older ones are merged
 ACTIVE_ROLLOUT_STATES: Final = frozenset({RolloutState.RUNNING, RolloutState.ROLLING_BACK})
 """The states of a rollout that is replacing tasks."""
@@ -330,13 +333,15 @@ def _advance_batches(
     is_repair = bool(remaining) and slots[remaining[0]].needs_repair
     if remaining and (is_settled or is_repair or not policy.delay_s):
         due = settled + (policy.delay_s if batches else 0.0)
-        if batches and _awaits_proof(verdict, slots):
+        allowed = _count_slots_allowed(verdict, policy, slots, remaining) if batches else len(slots)
+        if allowed <= 0:
             due = max(due, proven_at or now_unix_s + policy.monitor_s)
         if is_held or slots[remaining[0]].is_primary is None or (is_in_doubt and not is_repair):
             pass  # the next step comes when the wait is over
         elif now_unix_s >= due:
             busy = _count_slots_being_replaced(verdict, batches, slots, is_repair=is_repair)
             size = (policy.parallelism or len(remaining)) - busy
+            size = min(size, allowed) if allowed > 0 else size
             size = max(size, sum(slots[n].needs_repair and slots[n].is_member for n in remaining))
             if size > 0:
                 batches.append(RolloutBatch(tuple(remaining[:size])))
@@ -345,7 +350,7 @@ def _advance_batches(
     elif remaining or not is_settled:
         pass
     elif batches:
-        due = settled + policy.monitor_s
+        due = _compute_watch_end(verdict, policy, slots, settled, proven_at)
         if now_unix_s < due:
             wake_at = due
         elif confirm(watched, due) and not is_in_doubt:
@@ -354,13 +359,45 @@ def _advance_batches(
         return RolloutStep(_finish_rollout(verdict), target)
     else:  # tasks without a batch are monitored as one
         batches.append(RolloutBatch(tuple(sorted(slots))))
-    recent = [
-        batch
-        for batch in batches[:-1]
-        if not batch.settled_unix_s or now_unix_s < batch.settled_unix_s + policy.monitor_s
-    ]
-    verdict = replace(verdict, batches=_merge_oldest_batches([*recent, *batches[-1:]]))
+    # The first batch is kept until its nodes have confirmed that it has survived.
+    watch_s = math.inf if _awaits_proof(verdict, slots) else policy.monitor_s
+    verdict = replace(verdict, batches=_drop_old_batches(batches, now_unix_s, watch_s))
     return RolloutStep(verdict, target, _slots_awaiting_update(slots, verdict), wake_at)
+
+
+def _count_slots_allowed(
+    verdict: RolloutVerdict,
+    policy: UpdatePolicy,
+    slots: Mapping[int, SlotRolloutStatus],
+    remaining: list[int],
+) -> int:
+    """Return how many more slots may begin before the first batch has outlived `monitor_s`."""
+    if not _awaits_proof(verdict, slots):
+        return len(remaining)
+    may_overlap = _has_short_watch(policy, slots)
+    return len(slots) // 3 - (len(slots) - len(remaining)) if may_overlap else 0
+
+
+def _compute_watch_end(
+    verdict: RolloutVerdict,
+    policy: UpdatePolicy,
+    slots: Mapping[int, SlotRolloutStatus],
+    settled_unix_s: float,
+    proven_at_unix_s: float,
+) -> float:
+    """Return when a rollout whose last batch has settled is complete."""
+    if not _has_short_watch(policy, slots):
+        return settled_unix_s + policy.monitor_s
+    return max(settled_unix_s + LAST_WATCH_S, 0.0 if verdict.is_proven else proven_at_unix_s)
+
+
+def _has_short_watch(policy: UpdatePolicy, slots: Mapping[int, SlotRolloutStatus]) -> bool:
+    """Return whether the first new task stands for all; one with data may fail on its own data."""
+    return (
+        policy.has_default_monitor
+        and any(view.lacks_health_check for view in slots.values())
+        and not any(view.has_data or view.is_member for view in slots.values())
+    )
 
 
 def _awaits_proof(verdict: RolloutVerdict, slots: Mapping[int, SlotRolloutStatus]) -> bool:
@@ -384,6 +421,18 @@ def _is_proof_in_doubt(
 
 def _needs_proof(verdict: RolloutVerdict) -> bool:
     return not (verdict.is_proven or verdict.state is RolloutState.ROLLING_BACK or verdict.canary)
+
+
+def _drop_old_batches(
+    batches: list[RolloutBatch], now_unix_s: float, monitor_s: float
+) -> tuple[RolloutBatch, ...]:
+    """Return the last batch, and those that are still monitored."""
+    recent = [
+        batch
+        for batch in batches[:-1]
+        if not batch.settled_unix_s or now_unix_s < batch.settled_unix_s + monitor_s
+    ]
+    return _merge_oldest_batches([*recent, *batches[-1:]])
 
 
 def _merge_oldest_batches(batches: list[RolloutBatch]) -> tuple[RolloutBatch, ...]:

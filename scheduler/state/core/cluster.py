@@ -49,6 +49,7 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY_NOTE_SUFFIX
 from dray.scheduler.planning.reconcile.updates import CONFIRMATION_NOTE_PREFIX
+from dray.scheduler.planning.rollout.advance import LAST_WATCH_S
 from dray.scheduler.state.core.blockers import (
     describe_dead_dependency,
     describe_stuck_runs,
@@ -65,7 +66,7 @@ from dray.scheduler.state.core.warnings import (
     unsuitable_node_warning,
 )
 from dray.scheduler.store.core.keys import node_key, project_key, service_key
-from dray.scheduler.store.core.records import JobVerdict
+from dray.scheduler.store.core.records import JobVerdict, RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import (
     ConditionCount,
@@ -472,6 +473,11 @@ class ClusterState:
         is_converged = converged_unix_s <= self.now_unix_s and not is_rolling
         is_converged &= ports.is_published and not unrouted
         blocked = ports.blocked_reason or next(filter(unrouted.get, unrouted), "")
+        closed = [task for task in tasks if task.observed and task.observed.awaits_ports]
+        if not is_rolling and all(self._is_up_to_date(key, t.service_revision) for t in closed):
+            blocked = blocked or next(
+                (t.reason for t in closed if t.state is SlotState.UNHEALTHY), ""
+            )
         blocked = "" if is_converged else blocked or describe_dead_dependency(self, key)
         others = (*blockers, *ports.problems, *unrouted, *stuck)
         problems = (*self._lost_node_notes(key, tasks), *self._problem_reasons(tasks), *others)
@@ -487,6 +493,7 @@ class ClusterState:
             blocked,
             ports.lacking_count,
             ResourceEstimate(*find_need(self.snapshot, key, record.spec)[:3]),
+            awaits_ports=bool(closed),
         )
 
     def _blocked_update_reasons(self, key: ServiceKey, tasks: list[Task]) -> list[str]:
@@ -629,8 +636,9 @@ class ClusterState:
             if not self._is_up_to_date(key, task.service_revision):
                 return NEVER_UNIX_S
         monitor_s = record.spec.update.monitor_s
-        stable_times = [self._stable_at_unix_s(task, monitor_s) for task in tasks]
         rollout = self.snapshot.rollouts.get(key)
+        uptime_s = LAST_WATCH_S if _was_watched_by_rollout(record, rollout) else monitor_s
+        stable_times = [self._stable_at_unix_s(task, uptime_s) for task in tasks]
         if rollout is not None and rollout.state is RolloutState.RUNNING and rollout.batches:
             settled = [batch.settled_unix_s for batch in rollout.batches]
             stable_times.append(max(settled) + monitor_s if all(settled) else NEVER_UNIX_S)
@@ -798,6 +806,16 @@ def _slot_state_from_report(report: AttemptReport) -> SlotState:
             return SlotState.STARTING
 
 
+def _was_watched_by_rollout(record: ServiceRecord, rollout: RolloutVerdict | None) -> bool:
+    """Return whether a revision's update has ended after as long a watch as its file asks for."""
+    return (
+        record.spec.update.has_default_monitor
+        and rollout is not None
+        and (rollout.state, rollout.to_revision) == (RolloutState.COMPLETED, record.revision)
+        and record.created_unix_s <= rollout.started_unix_s  # else it was scaled since
+    )
+
+
 def _is_known_down(report: AttemptReport | None) -> bool:
     """Return whether a task has ended or is unhealthy, which its node knows without the engine."""
     if report is None or report.is_asleep:
@@ -837,7 +855,7 @@ def _problem_reasons(tasks: list[Task]) -> tuple[str, ...]:
     troubled = (task for task in tasks if task.state not in fine or task.is_crash_looping)
     reasons = Counter(task.reason for task in troubled if task.reason)
     reasons[HEALTH_PENDING_REASON] = sum(
-        task.state is SlotState.RUNNING and not _is_ready(task) for task in tasks
+        task.state is SlotState.RUNNING and not (_is_ready(task) or task.reason) for task in tasks
     )
     return tuple(reason for reason, count in reasons.most_common(PROBLEMS_MAX) if count)
 
