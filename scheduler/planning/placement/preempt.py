@@ -1,21 +1,25 @@
 """Preemption: chooses lower-priority tasks to evict so that a higher-priority task fits.
 
-Of all options on one node, the one whose highest victim priority is lowest wins; then the fewest
-victims, the lowest sum of priorities, and the lower node id. Victims always have lower priority,
-and belong to the same project unless the operator's rules allow others. Preemption does not free
-ports or replica limits: nodes that fail those are skipped.
+The option that exceeds disruption budgets least wins; then the one whose highest victim priority is
+lowest, the fewest victims, the lowest sum of priorities, and the lower node id. So a budget steers
+preemption, but never prevents it. Victims always have lower priority, and belong to the same
+project unless the operator's rules allow others. Preemption does not free ports or replica limits:
+nodes that fail those are skipped.
 """
 
 from __future__ import annotations
 
 import heapq
+import math
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from itertools import combinations_with_replacement
 from typing import Final, NamedTuple, TypeAlias
 
 from dray.model import ServiceKey, ServiceSpec, SlotKey
+from dray.names import NodeId
 from dray.scheduler.planning.placement.columns.arrays import NDArray, np
 from dray.scheduler.planning.placement.columns.cluster import reservation_row, subtract_demand
 from dray.scheduler.planning.placement.columns.request import TaskGroup, TaskRequest
@@ -43,6 +47,7 @@ _PREEMPTIBLE_REASONS: Final = RESOURCE_SHORTAGE_REASONS | {RefusalReason.NO_FREE
 class _PreemptionCost(NamedTuple):
     """The cost of a preemption option; the lowest one wins."""
 
+    over_budget_count: int
     highest_victim_priority: int
     victim_count: int
     priority_sum: int
@@ -65,8 +70,74 @@ _ChosenVictims: TypeAlias = tuple[tuple[_Victims, int], ...]
 _PreemptionOption: TypeAlias = tuple[_PreemptionCost, _ChosenVictims]
 
 
+class EvictionAllowance(NamedTuple):
+    """What a service's disruption budget lets preemption take.
+
+    Attributes:
+        owner: Whose budget it is; the services of a set share one.
+        spare_count: How many more tasks that serve may stop.
+        down_counts: The service's tasks that do not serve, by node. They go first, at no cost.
+    """
+
+    owner: Hashable
+    spare_count: int
+    down_counts: Mapping[NodeId, int]
+
+
+FindAllowance: TypeAlias = Callable[[ServiceKey], EvictionAllowance | None]
+
+
+class EvictionBudgets:
+    """The allowances of services, and how much of them one placement has spent."""
+
+    def __init__(self, placement_state: PlacementState, find: FindAllowance | None) -> None:
+        """Look nothing up yet: most placements preempt nothing."""
+        self._state, self._find = placement_state, find
+        self._allowances: dict[ServiceKey, EvictionAllowance | None] = {}
+        self._spent: dict[Hashable, int] = {}
+
+    def count_excess(self, row: int, chosen: _ChosenVictims) -> int:
+        """Return how many of these victims on a node their budgets cannot spare."""
+        return self._charge(row, chosen)[0]
+
+    def spend(self, row: int, chosen: _ChosenVictims) -> None:
+        """Charge victims to their budgets, before they are added to `eviction_counts`."""
+        self._spent |= self._charge(row, chosen)[1]
+
+    def list_spare(self, row: int, victims: Sequence[_Victims]) -> list[_Victims]:
+        """Return as many of the victims as budgets can spare together, the first ones first."""
+        spare: _ChosenVictims = ()
+        for victim in victims:
+            excess = self.count_excess(row, (*spare, (victim, victim.unit_count)))
+            if count := victim.unit_count - math.ceil(excess / victim.tasks_per_unit):
+                spare += ((victim, count),)
+        return [replace(victim, unit_count=count) for victim, count in spare]
+
+    def _charge(self, row: int, chosen: _ChosenVictims) -> tuple[int, dict[Hashable, int]]:
+        """Return the excess, and what each affected budget would have spent in all."""
+        excess = 0
+        spent: dict[Hashable, int] = {}
+        evicted: dict[ServiceKey, int] = {}
+        for victim, unit_count in chosen:
+            key, count = victim.service, unit_count * victim.tasks_per_unit
+            if key not in self._allowances:
+                self._allowances[key] = self._find(key) if self._find else None
+            if (allowance := self._allowances[key]) is None:
+                continue
+            earlier = evicted.get(key, self._state.eviction_counts.get((row, key), 0))
+            down = allowance.down_counts.get(self._state.view.nodes[row].node_id, 0)
+            serving = max(0, count - max(0, down - earlier))
+            used = spent.get(allowance.owner, self._spent.get(allowance.owner, 0))
+            excess += max(0, serving - max(0, allowance.spare_count - used))
+            evicted[key], spent[allowance.owner] = earlier + count, used + serving
+        return excess, spent
+
+
 def plan_evictions(
-    placement_state: PlacementState, group: TaskGroup, slots: Sequence[SlotKey]
+    placement_state: PlacementState,
+    group: TaskGroup,
+    slots: Sequence[SlotKey],
+    budgets: EvictionBudgets,
 ) -> list[Eviction]:
     """Return the tasks to evict for these slots, in order, where that helps.
 
@@ -77,33 +148,49 @@ def plan_evictions(
     for reason, mask in placement_condition_masks(placement_state, group, request):
         if reason not in _PREEMPTIBLE_REASONS:
             open_rows &= mask
+    find_option = partial(_cheapest_preemption, placement_state, group, request, budgets)
     options = [
         option
         for row in sorted(_rows_with_evictable_tasks(placement_state, group))
-        if open_rows[row]
-        and (option := _cheapest_preemption(placement_state, group, request, row)) is not None
+        if open_rows[row] and (option := find_option(row)) is not None
     ]
     heapq.heapify(options)
     planned: list[Eviction] = []
     most = group.spec.placement.replicas_per_node_max
     for slot in slots[:PREEMPTING_SLOTS_MAX]:
-        if not options:
+        if (best := _pop_cheapest(options, budgets, find_option)) is None:
             break
-        cost, chosen = heapq.heappop(options)
+        cost, chosen = best
         row = cost.node_row
         node_id = placement_state.view.nodes[row].node_id
         planned += [
             Eviction(slot, node_id, victims.service, n * victims.tasks_per_unit)
             for victims, n in chosen
         ]
+        budgets.spend(row, chosen)
         _reserve_for_preemptor(placement_state, request, row, chosen)
         if (
             not most and not request.affinities and not request.required_host_ports
         ):  # otherwise only one per node is safe
-            again = _cheapest_preemption(placement_state, group, request, row)
+            again = find_option(row)
             if again is not None:
                 heapq.heappush(options, again)
     return planned
+
+
+def _pop_cheapest(
+    options: list[_PreemptionOption],
+    budgets: EvictionBudgets,
+    find_option: Callable[[int], _PreemptionOption | None],
+) -> _PreemptionOption | None:
+    """Take the best option from a heap, renewing those whose budgets were spent on other nodes."""
+    while options:
+        cost, chosen = heapq.heappop(options)
+        if budgets.count_excess(cost.node_row, chosen) == cost.over_budget_count:
+            return cost, chosen
+        if (renewed := find_option(cost.node_row)) is not None:
+            heapq.heappush(options, renewed)
+    return None
 
 
 def _rows_with_evictable_tasks(placement_state: PlacementState, group: TaskGroup) -> set[int]:
@@ -173,7 +260,11 @@ def _resources_of_stopping_tasks(placement_state: PlacementState, row: int) -> N
 
 
 def _cheapest_preemption(
-    placement_state: PlacementState, group: TaskGroup, request: TaskRequest, row: int
+    placement_state: PlacementState,
+    group: TaskGroup,
+    request: TaskRequest,
+    budgets: EvictionBudgets,
+    row: int,
 ) -> _PreemptionOption | None:
     """Return the cheapest evictions that let one more task fit on a node, or None."""
     free = subtract_demand(
@@ -184,19 +275,23 @@ def _cheapest_preemption(
     victims = sorted(
         _evictable_tasks(placement_state, group, row), key=lambda victim: victim.priority
     )
-    for highest in sorted({victim.priority for victim in victims} | {_NO_VICTIM_PRIORITY}):
-        allowed = [victim for victim in victims if victim.priority <= highest]
-        everyone = tuple((victim, victim.unit_count) for victim in allowed)
-        if not _fits_after_eviction(placement_state, request, row, free, devices, everyone):
-            continue
-        chosen = _fewest_victims(
-            lambda tried: _fits_after_eviction(placement_state, request, row, free, devices, tried),
-            allowed,
-        )
-        count = sum(n * victim.tasks_per_unit for victim, n in chosen)
-        total = sum(n * victim.tasks_per_unit * victim.priority for victim, n in chosen)
-        return _PreemptionCost(highest, count, total, row), chosen
-    return None
+    suffices = partial(_fits_after_eviction, placement_state, request, row, free, devices)
+
+    def choose(candidates: list[_Victims]) -> _PreemptionOption | None:
+        for highest in sorted({victim.priority for victim in candidates} | {_NO_VICTIM_PRIORITY}):
+            allowed = [victim for victim in candidates if victim.priority <= highest]
+            if suffices(tuple((victim, victim.unit_count) for victim in allowed)):
+                chosen = _fewest_victims(suffices, allowed)
+                count = sum(n * victim.tasks_per_unit for victim, n in chosen)
+                total = sum(n * victim.tasks_per_unit * victim.priority for victim, n in chosen)
+                excess = budgets.count_excess(row, chosen)
+                return _PreemptionCost(excess, highest, count, total, row), chosen
+        return None
+
+    option = choose(victims)
+    if option is not None and option[0].over_budget_count:
+        return choose(budgets.list_spare(row, victims)) or option
+    return option
 
 
 def _fits_after_eviction(
@@ -226,8 +321,11 @@ def _free_after_eviction(
 ) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     """Return the free amounts and devices after these victims have ended."""
     for victims, n in chosen:
-        free = subtract_demand(free, -victims.resources_per_unit * n)
-        devices = np.where(devices >= 0, devices + victims.gpu_millis * n, devices)
+        if not n:
+            continue
+        free = subtract_demand(free, victims.resources_per_unit * -n)
+        if devices.size:
+            devices = np.where(devices >= 0, devices + victims.gpu_millis * n, devices)
     return free, devices
 
 

@@ -50,7 +50,7 @@ from dray.scheduler.planning.placement.explain import explain_unplaced_slots
 from dray.scheduler.planning.placement.fill import GroupPlacement
 from dray.scheduler.planning.placement.order import placement_order
 from dray.scheduler.planning.placement.placement_state import PlacementState
-from dray.scheduler.planning.placement.preempt import plan_evictions
+from dray.scheduler.planning.placement.preempt import EvictionBudgets, FindAllowance, plan_evictions
 from dray.scheduler.planning.placement.project_data import record_new_data
 from dray.scheduler.planning.placement.result import (
     Eviction,
@@ -64,14 +64,17 @@ from dray.scheduler.planning.placement.set_spread import place_apart
 _NOTHING_PLACED: Final = GroupPlacement([], [])
 
 
-def place(cluster: PlacementView, groups: Sequence[TaskGroup]) -> PlacementResult:
+def place(
+    cluster: PlacementView, groups: Sequence[TaskGroup], find_allowance: FindAllowance | None = None
+) -> PlacementResult:
     """Return a node for every slot of every group, or why there is none.
 
     Args:
         cluster: The cluster as it is; not changed.
         groups: The tasks to place, in any order.
+        find_allowance: Asked for the services that preemption considers; None: none has a budget.
     """
-    placer = Placer(cluster, groups)
+    placer = Placer(cluster, groups, find_allowance)
     result = placer.place(groups)
     placer.close()
     return result
@@ -83,7 +86,12 @@ class Placer:
     Not thread-safe.
     """
 
-    def __init__(self, cluster: PlacementView, expected: Sequence[TaskGroup] = ()) -> None:
+    def __init__(
+        self,
+        cluster: PlacementView,
+        expected: Sequence[TaskGroup] = (),
+        find_allowance: FindAllowance | None = None,
+    ) -> None:
         """Begin with a view.
 
         Args:
@@ -91,6 +99,7 @@ class Placer:
             expected: The groups that will be placed, as far as known, for the score.
         """
         self._placement_state = PlacementState(cluster, expected)
+        self._budgets = EvictionBudgets(self._placement_state, find_allowance)
         self._colocation_targets: dict[
             str, ColocationTarget
         ] = {}  # by co-location group, for one call
@@ -161,7 +170,7 @@ class Placer:
         for index in refused:
             if index in pinned and groups[index].spec.dray.preempt:
                 preempted += plan_evictions(
-                    self._placement_state, pinned[index], unplaced[index].slots
+                    self._placement_state, pinned[index], unplaced[index].slots, self._budgets
                 )
         return preempted
 

@@ -10,7 +10,6 @@ still worthwhile when it starts, whatever has changed since the run began.
 from __future__ import annotations
 
 import enum
-import math
 from collections import Counter
 from collections.abc import Callable, Sequence
 from collections.abc import Set as AbstractSet
@@ -30,11 +29,11 @@ from dray.scheduler.planning.placement import (
 )
 from dray.scheduler.planning.placement.conditions import parse_service_reference
 from dray.scheduler.planning.reconcile import ObservedState
+from dray.scheduler.planning.reconcile.budget import Disruption, DisruptionBudget, build_budget
 from dray.scheduler.planning.reconcile.data.host_groups import get_host_ties
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_peer_nodes
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.task_limits import is_disrupted
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
@@ -54,9 +53,6 @@ CONCURRENT_MOVES_MAX: Final = 8
 
 PLANNED_MOVES_MAX: Final = 4 * CONCURRENT_MOVES_MAX
 """Moves that are planned to choose from: some have to wait for a budget."""
-
-_DEFAULT_DISRUPTION_BUDGET_DIVISOR: Final = 4
-"""Without a budget, a quarter of a service's tasks move at a time; moves are start-first."""
 
 
 class AllowedMoves(NamedTuple):
@@ -246,17 +242,18 @@ def add_next_moves(
             planned, key=lambda candidate: (sizes[candidate.from_node], candidate.from_node)
         )
     chosen: list[TaskMove] = []
-    disturbed: dict[ServiceKey, frozenset[SlotKey]] = {}
+    budgets: dict[ServiceKey, DisruptionBudget[int]] = {}
     for move in planned:
         if len(chosen) == free:
             break
-        if move.service not in disturbed:  # cached: slow for a large service
-            disturbed[move.service] = _disrupted_slots(context, move.service)
+        if move.service not in budgets:  # cached: slow for a large service
+            budgets[move.service] = _build_move_budget(context, run.moves, move.service)
         next_move = _start_move_within_budget(
-            context, (*run.moves, *chosen), move, disturbed[move.service]
+            context, (*run.moves, *chosen), move, budgets[move.service]
         )
         if next_move is not None and move.service not in allowed.with_data:
             chosen.append(next_move)
+            budgets[move.service].claim(next_move.slot.slot)
         elif next_move is not None and not (run.moves or chosen):
             # Alone: while its task is stopped, nothing reserves the capacity that it needs.
             chosen.append(replace(next_move, is_with_data=True))
@@ -278,35 +275,29 @@ def _slots_highest_first(context: PlanningContext, service: ServiceKey) -> list[
     return [SlotKey(service.project, service.service, number) for number in numbers]
 
 
-def _disrupted_slots(context: PlanningContext, service: ServiceKey) -> frozenset[SlotKey]:
-    """Return the slots of a service that do not serve, or are being moved."""
-    slots = _slots_highest_first(context, service)
-    return frozenset(
-        slot for slot in slots if is_disrupted(context, live_tasks_of_slot(context, slot))
-    )
-
-
-def _get_budget(spec: ServiceSpec) -> int:
-    default = math.ceil(spec.mode.replicas / _DEFAULT_DISRUPTION_BUDGET_DIVISOR)
-    return default if spec.dray.unavailable_max is None else spec.dray.unavailable_max
+def _build_move_budget(
+    context: PlanningContext, in_progress: Sequence[TaskMove], key: ServiceKey
+) -> DisruptionBudget[int]:
+    """Return a service's budget, also counting the stored moves that have not begun."""
+    if key not in context.snapshot.services:
+        return DisruptionBudget(0)
+    budget = build_budget(context, key, Disruption.REBALANCE)
+    budget.disrupted.update(move.slot.slot for move in in_progress if move.slot.service_key == key)
+    return budget
 
 
 def can_spare_task(
     context: PlanningContext, in_progress: Sequence[TaskMove], slot: SlotKey
 ) -> bool:
     """Return whether a service's disruption budget lets one more of its slots move."""
-    key = slot.service_key
-    record = context.snapshot.services.get(key)
-    moving = {move.slot for move in in_progress if move.slot.service_key == key}
-    busy = (_disrupted_slots(context, key) | moving) - {slot}
-    return record is not None and len(busy) < _get_budget(record.spec)
+    return _build_move_budget(context, in_progress, slot.service_key).can_spare(slot.slot)
 
 
 def _start_move_within_budget(
     context: PlanningContext,
     in_progress: Sequence[TaskMove],
     move: Move,
-    disturbed: frozenset[SlotKey],
+    budget: DisruptionBudget[int],
 ) -> TaskMove | None:
     """Return the move of one task; None: its service has no budget for it now.
 
@@ -318,14 +309,11 @@ def _start_move_within_budget(
     target = context.snapshot.assignments.get(move.to_node)
     if target is not None and any(task.stop for task in target.tasks):
         return None
-    busy = disturbed | {
-        other.slot for other in in_progress if other.slot.service_key == move.service
-    }
-    if len(busy) >= _get_budget(context.snapshot.services[move.service].spec):
+    if not budget.spare_count:
         return None
     for slot in slots:
         if (
-            slot not in busy
+            slot.slot not in budget.disrupted
             and (item := live_tasks_of_slot(context, slot)[0]).node_id == move.from_node
         ):
             now_unix_s = context.now_unix_s

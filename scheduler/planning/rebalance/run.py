@@ -43,9 +43,9 @@ from dray.scheduler.planning.rebalance.relief import (
     list_recent_reliefs,
     plan_relief,
 )
+from dray.scheduler.planning.reconcile.budget import is_disrupted
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.task_limits import is_disrupted
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.store.core.events import EventDraft

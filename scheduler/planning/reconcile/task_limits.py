@@ -1,10 +1,5 @@
 """Limits how many of a service's tasks start, move or stop: by budget, addresses and capacity.
 
-`unavailable_max` limits how many slots of a service are disrupted at once: those that do not serve,
-for whatever reason, and those that are being moved. Without it a drain moves all slots at once,
-since each replacement starts before the old task stops. The budget does not apply to failover from
-nodes that are down or isolated.
-
 A service keeps a static address (`ipv4_address`) for as long as its newest revision names it, or an
 older one that its tasks run or its rollout may restore. So an address that an update gives up is
 still there for a rollback.
@@ -19,11 +14,12 @@ the remaining ones do not serve.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from dray.model import AttemptState, ServiceKey, ServiceRevision, ServiceSpec
 from dray.names import TaskId
+from dray.scheduler.planning.reconcile.budget import DisruptionBudget, is_disrupted
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -36,35 +32,25 @@ OVERCOMMIT_FACTOR_MAX: Final = 10  # the largest overcommit factor of a node cla
 def slots_over_budget(
     context: PlanningContext,
     unavailable_max: int | None,
-    wanted: Iterable[int],
+    wanted: Collection[int],
     held: Mapping[int, list[AssignedTask]],
 ) -> frozenset[int]:
-    """Return the slots that must not yet leave nodes that are being drained or rebalanced.
-
-    Args:
-        unavailable_max: The service's budget; None: it has none.
-    """
+    """Return the slots that must not yet leave nodes that are being drained or rebalanced."""
     if unavailable_max is None:
         return frozenset()
-    leaving: list[int] = []
-    disturbed = 0
-    for number in wanted:
-        items = held.get(number, [])
-        if is_disrupted(context, items):
-            disturbed += 1
-        elif any(
+    disrupted = (number for number in wanted if is_disrupted(context, held.get(number, ())))
+    budget = DisruptionBudget(unavailable_max, disrupted)
+    leaving = sorted(
+        number
+        for number in wanted
+        if number not in budget.disrupted
+        and any(
             context.is_drained(item.node_id) or item.task.task_id in context.departures_by_task
-            for item in items
+            for item in held[number]
             if not item.task.stop
-        ):
-            leaving.append(number)
-    return frozenset(sorted(leaving)[max(0, unavailable_max - disturbed) :])
-
-
-def is_disrupted(context: PlanningContext, items: Iterable[AssignedTask]) -> bool:
-    """Return whether a slot with these tasks does not serve, or is being moved."""
-    live = [item for item in items if not item.task.stop]
-    return len(live) != 1 or not context.is_task_serving(live[0])
+        )
+    )
+    return frozenset(number for number in leaving if not budget.claim(number))
 
 
 def static_addresses(spec: ServiceSpec) -> frozenset[str]:

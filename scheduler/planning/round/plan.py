@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from dray.model import Epoch, ServiceKey, SlotKey
@@ -28,6 +29,7 @@ from dray.scheduler.planning.reconcile import (
     service_display_name,
 )
 from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.budget import find_eviction_allowance
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
 from dray.scheduler.planning.round.anonymous_volumes import (
@@ -100,6 +102,8 @@ def plan_round(
         for action in plan.actions
         if isinstance(action, CreateTask | MoveTask) and needs_node(snapshot, observed, action)
     ]
+    context = PlanningContext(snapshot, observed, now_unix_s, ids, held)
+    context.wake_at_unix_s = plan.wake_at_unix_s
     placement = PlacementResult()
     if wanted:
         view = node_columns.current_view(snapshot, observed)
@@ -109,15 +113,14 @@ def plan_round(
         ) -> tuple[list[TaskGroup], PlacementResult]:
             groups = with_leaving_tasks(build_task_groups(snapshot, begins), plan, held)
             groups = _with_vacated_nodes(groups, plan, observed)
-            return groups, drop_unplaced_rebalancing_moves(place(view, groups), begins)
+            placed = place(view, groups, partial(find_eviction_allowance, context))
+            return groups, drop_unplaced_rebalancing_moves(placed, begins)
 
         homes = anonymous_volume_nodes(snapshot, observed, plan)
         groups, placement = place_near_anonymous_volumes(wanted, homes, plan, place_all)
         plan, placement = fall_back_to_stop_first(
             snapshot, node_columns, view, plan, groups, placement, scope
         )
-    context = PlanningContext(snapshot, observed, now_unix_s, ids, held)
-    context.wake_at_unix_s = plan.wake_at_unix_s
     gate = StopGate(context, node_columns).decide(plan.actions, placement.evictions)
     waits = {(slot.service_key, text): None for slot, text in gate.wait_by_slot.items()}
     notes = (StatusNote(service_display_name(key), text) for key, text in waits)

@@ -14,6 +14,7 @@ from typing import Final
 
 from dray.model import AttemptState, Health, ServiceKey, SlotKey
 from dray.scheduler.planning.reconcile import AssignedTask
+from dray.scheduler.planning.reconcile.budget import Disruption, DisruptionBudget, get_limit
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.members import (
@@ -86,18 +87,19 @@ class SetBudget:
         """Return why a member must keep running; if it need not, count it as down."""
         context, slot = self._context, item.task.slot
         attempt = context.latest_attempt(item)
-        budget = max(1, context.snapshot.services[slot.service_key].spec.dray.unavailable_max or 1)
+        spec = context.snapshot.services[slot.service_key].spec
+        limit = get_limit(spec, Disruption.STOP, is_member=True)
         is_broken = self._needs_repair(item)
         if not is_broken or (attempt is not None and attempt.state is AttemptState.RUNNING):
             down = [
                 other for other in (self._changing if is_broken else self._down) if other != slot
             ]
-            if len(down) >= budget:
+            if not DisruptionBudget(limit, down).can_spare(slot):
                 return self._describe_wait(down)
             if self._surplus and not self._down:
                 return f"{self._set.format_members(self._surplus)} must stop first"
             drained = [] if is_broken or slot in self._drained else list(self._drained)
-            if len({*down, *drained}) >= budget:
+            if not DisruptionBudget(limit, (*down, *drained)).can_spare(slot):
                 node = context.node_name(self._drained[drained[0]])
                 name = self._set.format_members(drained[:1])
                 return f"{name} is on a drained node; to go on, run `dray node activate {node}`"

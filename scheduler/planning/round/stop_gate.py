@@ -12,10 +12,10 @@ could not start sooner, and it may still work or recover. A displaced task waits
 or a budget would outrank a priority. One whose volume moves skips the second: that operation has
 checked it.
 
-For an eviction, placement names the node, the service and the number of tasks. Tasks that are not
-running are chosen first, then the highest slots. They are stopped normally, with their grace
-period. A later round gives the freed capacity to the preempting slot, because placement handles
-higher priorities first; the evicted slots wait for capacity elsewhere.
+For an eviction, placement names the node, the service and the number of tasks, within budgets where
+it can. Tasks that do not serve are chosen first, then the highest slots. They are stopped normally,
+with their grace period. A later round gives the freed capacity to the preempting slot, because
+placement handles higher priorities first; the evicted slots wait for capacity elsewhere.
 """
 
 from __future__ import annotations
@@ -24,10 +24,10 @@ import enum
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, assert_never
 
 from dray.model import (
-    GLOBAL_KINDS,
     JOB_KINDS,
     AffinityTarget,
     AttemptState,
@@ -50,6 +50,12 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
 )
 from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.budget import (
+    Disruption,
+    DisruptionBudget,
+    build_budget,
+    find_eviction_allowance,
+)
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set, list_member_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.rollout import target_revision
@@ -139,7 +145,7 @@ class StopGate:
         self._node_columns = node_columns
         self._assigned = context.assigned_tasks
         self._decision = GateDecision()
-        self._down_slots: dict[ServiceKey, set[int]] = {}
+        self._budgets: dict[ServiceKey, DisruptionBudget[int]] = {}
 
     def decide(self, actions: Sequence[Action], evictions: Sequence[Eviction]) -> GateDecision:
         """Return the actions and evictions that pass, and why the others wait."""
@@ -220,35 +226,19 @@ class StopGate:
     def _claim_budget(self, slot: SlotKey, task_id: TaskId) -> bool:
         """Return whether a service can spare a slot, and if so count the slot as down."""
         key = slot.service_key
-        spec = self._snapshot.services[key].spec
-        if spec.dray.unavailable_max is None or self._observed.is_task_broken(task_id):
+        if key not in self._budgets:
+            self._budgets[key] = (
+                DisruptionBudget(None)  # the budget is that of the whole set
+                if find_set(self._snapshot, key)
+                else build_budget(self._context, key, Disruption.STOP)
+            )
+        budget = self._budgets[key]
+        if self._observed.is_task_broken(task_id) or budget.claim(slot.slot):
             return True
-        if find_set(self._snapshot, key):  # the budget is that of the whole set
-            return True
-        if key not in self._down_slots:
-            self._down_slots[key] = self._list_down_slots(key, spec)
-        down = self._down_slots[key]
-        # A budget of 0 forbids moves, but a stop-first update needs one.
-        if len(down) - (slot.slot in down) < max(1, spec.dray.unavailable_max):
-            down.add(slot.slot)
-            return True
-        others = sorted(down - {slot.slot})[:_NAMED_SLOTS_MAX]
+        others = sorted(budget.disrupted - {slot.slot})[:_NAMED_SLOTS_MAX]
         names = ", ".join(slot_name(key.service, number) for number in others)
         self._decision.wait_by_slot[slot] = f"{names} must serve first{BUDGET_HINT}"
         return False
-
-    def _list_down_slots(self, key: ServiceKey, spec: ServiceSpec) -> set[int]:
-        tasks = self._assigned.get(key, {})
-        numbers = tasks if spec.mode.kind in GLOBAL_KINDS else range(1, spec.mode.replicas + 1)
-        return {
-            number
-            for number in numbers
-            if not any(
-                not item.task.stop
-                and self._observed.is_task_serving(item.node_id, item.task.task_id)
-                for item in tasks.get(number, ())
-            )
-        }
 
     def _place_successors(self, moves: Sequence[MoveTask]) -> dict[SlotKey, NodeId]:
         """Return the nodes that successors would get once all these old tasks have exited."""
@@ -263,7 +253,8 @@ class StopGate:
             return targets
         view = columns.current_view(snapshot, self._observed)
         nodes = [columns.node_without_tasks(snapshot, *item) for item in _group_by_node(moves)]
-        trial = place(update_placement_view(view, [node for node in nodes if node]), groups)
+        view = update_placement_view(view, [node for node in nodes if node])
+        trial = place(view, groups, partial(find_eviction_allowance, self._context))
         targets |= {placed.slot: placed.node_id for placed in trial.placed}
         targets |= {eviction.slot: eviction.node_id for eviction in trial.evictions}
         evicting = {eviction.slot.service_key for eviction in trial.evictions}
@@ -347,7 +338,13 @@ def eviction_stops(
         assignment = snapshot.assignments.get(node_id)
         tasks = [] if assignment is None else assignment.tasks
         victims = [task for task in tasks if task.slot.service_key == service and not task.stop]
-        victims.sort(key=lambda task: (_is_running(observed, task), -task.slot.slot))
+        victims.sort(
+            key=lambda task: (
+                _is_running(observed, task),
+                observed.is_task_serving(node_id, task.task_id),
+                -task.slot.slot,
+            )
+        )
         stops += [
             StopTask(task.slot, task.task_id, node_id, ActionReason.DISPLACED)
             for task in victims[:count]
