@@ -66,6 +66,8 @@ class ImageLookup:
         held_chains: For a copy between nodes: the OCI chain ids of layers that the archive may
             omit, at most 512. An older node sends all layers.
         with_config: Return `ImageInfo.config` too.
+        with_platform_check: Set `ImageInfo.problem` if the node has the image, but can neither run
+            nor emulate its platform. An older node does not check that.
     """
 
     reference: str
@@ -74,6 +76,7 @@ class ImageLookup:
     auth: bytes = field(default=b"", repr=False)
     held_chains: tuple[str, ...] = ()
     with_config: bool = False
+    with_platform_check: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +113,8 @@ class ImageInfo:
         index: Position of the image in the query.
         image_id: The engine's id of it; empty: the node lacks it, or the registry was asked.
         digests: Its digests in its repository; none: it was built or loaded, or there is a problem.
-        problem: Why the registry gave no digest; empty: it gave one, or was not asked.
+        problem: Why the registry gave no digest, or why the platform check failed; empty: neither
+            applies.
         config: None: it was not asked for, the node lacks the image, or the node is older.
     """
 

@@ -82,6 +82,8 @@ class StoredVolume:
             "shop/nightly (job)", "shop/db (stopped)". At most 10; the scheduler fills it in.
         operation: What is being done with it: "move: copying"; empty: nothing. The scheduler fills
             it in.
+        is_unreadable: Its files are missing from the node's storage pool; the scheduler fills it
+            in.
     """
 
     name: str
@@ -95,6 +97,7 @@ class StoredVolume:
     is_stale: bool = False
     mounted_by: tuple[str, ...] = ()
     operation: str = ""
+    is_unreadable: bool = False
 
 
 @dataclass(frozen=True, slots=True)

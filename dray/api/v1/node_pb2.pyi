@@ -3278,6 +3278,7 @@ class StoredVolume(_message.Message):
     IS_STALE_FIELD_NUMBER: _builtins.int
     MOUNTED_BY_FIELD_NUMBER: _builtins.int
     OPERATION_FIELD_NUMBER: _builtins.int
+    IS_UNREADABLE_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of it."""
     driver: _builtins.str
@@ -3296,6 +3297,8 @@ class StoredVolume(_message.Message):
     """Another copy has replaced this one, so no service starts on it; the scheduler fills it in."""
     operation: _builtins.str
     """What is being done with it: "move: copying"; empty: nothing. The scheduler fills it in."""
+    is_unreadable: _builtins.bool
+    """Its files are missing from the node's storage pool; the scheduler fills it in."""
     @_builtins.property
     def users(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Containers that mount it, running or not: "shop/web.1", or their names; at most 10."""
@@ -3320,10 +3323,11 @@ class StoredVolume(_message.Message):
         is_stale: _builtins.bool = ...,
         mounted_by: _abc.Iterable[_builtins.str] | None = ...,
         operation: _builtins.str = ...,
+        is_unreadable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "operation", b"operation", "project", b"project", "size_bytes", b"size_bytes", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes", "created_unix_s", b"created_unix_s", "driver", b"driver", "generation", b"generation", "is_stale", b"is_stale", "is_unreadable", b"is_unreadable", "key", b"key", "mounted_by", b"mounted_by", "name", b"name", "operation", b"operation", "project", b"project", "size_bytes", b"size_bytes", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__size_bytes: _TypeAlias = _typing.Literal["size_bytes"]  # noqa: Y015
     _WhichOneofArgType__size_bytes: _TypeAlias = _typing.Literal["_size_bytes", b"_size_bytes"]  # noqa: Y015

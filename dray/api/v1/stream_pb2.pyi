@@ -728,6 +728,7 @@ class ImageLookup(_message.Message):
     AUTH_FIELD_NUMBER: _builtins.int
     HELD_CHAINS_FIELD_NUMBER: _builtins.int
     WITH_CONFIG_FIELD_NUMBER: _builtins.int
+    WITH_PLATFORM_CHECK_FIELD_NUMBER: _builtins.int
     reference: _builtins.str
     """Its reference."""
     image_id: _builtins.str
@@ -740,6 +741,10 @@ class ImageLookup(_message.Message):
     """
     with_config: _builtins.bool
     """Return `ImageInfo.config` too."""
+    with_platform_check: _builtins.bool
+    """Set `ImageInfo.problem` if the node has the image, but can neither run nor emulate its
+    platform. An older node does not check that.
+    """
     @_builtins.property
     def held_chains(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For a copy between nodes: the OCI chain ids of layers that the archive may omit, at most 512.
@@ -755,10 +760,11 @@ class ImageLookup(_message.Message):
         auth: _builtins.bytes = ...,
         held_chains: _abc.Iterable[_builtins.str] | None = ...,
         with_config: _builtins.bool = ...,
+        with_platform_check: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference", "with_config", b"with_config"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "held_chains", b"held_chains", "image_id", b"image_id", "platform", b"platform", "reference", b"reference", "with_config", b"with_config", "with_platform_check", b"with_platform_check"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -808,7 +814,7 @@ class ImageInfo(_message.Message):
     image_id: _builtins.str
     """The engine's id of it; empty: the node lacks it, or the registry was asked."""
     problem: _builtins.str
-    """Why the registry gave no digest; empty: it gave one, or was not asked."""
+    """Why the registry gave no digest, or why the platform check failed; empty: neither applies."""
     @_builtins.property
     def digests(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Its digests in its repository; none: it was built or loaded, or there is a problem."""
