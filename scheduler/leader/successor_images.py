@@ -148,13 +148,17 @@ class SuccessorImages:
         image = record.spec.pinned_image
         is_local_only = image.pull_policy is PullPolicy.NEVER
         name = image.reference.partition("@")[0]
-        lookups = [ImageLookup(n, platform=image.platform) for n in record.local_image_names]
+        lookups = list_start_lookups(record)
         try:
-            if await self._puller.find_image_id(need.node_id, lookups) or need.after_unix_s:
+            info = await self._puller.find_image(need.node_id, lookups)
+            if need.after_unix_s:
                 return ImageCheck()
-            if is_local_only:
-                raise NotFound("it is not on the node", context={"image": name})
-            await self._fetch(need.node_id, record)
+            if not info.image_id:
+                if is_local_only:
+                    raise NotFound("it is not on the node", context={"image": name})
+                await self._fetch(need.node_id, record)
+                lookups = list_start_lookups(record, is_fresh=True)
+                info = await self._puller.find_image(need.node_id, lookups)
         except DrayError as error:
             if error.code is ErrorCode.UNIMPLEMENTED:  # a node of an older release
                 return ImageCheck()
@@ -165,6 +169,8 @@ class SuccessorImages:
             )
             failure = f"cannot pull {name}: {abbreviate_digests(error.message)}"
             return ImageCheck(failure, (is_refused or is_full) and not need.after_unix_s)
+        if info.problem:
+            return ImageCheck(f"cannot run it: {abbreviate_digests(info.problem)}", is_final=True)
         return ImageCheck()
 
     async def _fetch(self, node_id: NodeId, record: ServiceRecord) -> None:
@@ -233,6 +239,19 @@ class SuccessorImages:
         if not is_complete:
             raise Unavailable("a node that may have it does not respond")
         return []
+
+
+def list_start_lookups(record: ServiceRecord, *, is_fresh: bool = False) -> list[ImageLookup]:
+    """Return the lookups that show whether a node has a revision's image, and can run it.
+
+    An old copy of a tag that tasks pull again shows nothing about their platform.
+    """
+    image = record.spec.pinned_image
+    is_used = image.pull_policy in (PullPolicy.MISSING, PullPolicy.NEVER) or "@" in image.reference
+    return [
+        ImageLookup(name, platform=image.platform, with_platform_check=is_used or is_fresh)
+        for name in record.local_image_names
+    ]
 
 
 def _get_queue(need: ImageNeed) -> tuple[str, bool]:

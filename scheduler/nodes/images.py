@@ -174,6 +174,10 @@ class ImagePuller:
         Raises:
             DrayError: The node could not be asked.
         """
+        return (await self.find_image(node_id, lookups)).image_id
+
+    async def find_image(self, node_id: NodeId, lookups: Sequence[ImageLookup]) -> ImageInfo:
+        """Like `find_image_id`, but return all that the node reports of the image."""
         request = OpenRelay(inspect_images=ImageQuery(tuple(lookups)))
         try:
             async with (
@@ -183,4 +187,4 @@ class ImagePuller:
                 infos = [info async for info in relay.output() if isinstance(info, ImageInfo)]
         except TimeoutError:
             raise DeadlineExceeded(f"no response within {QUERY_TIMEOUT_S:g} s") from None
-        return next((info.image_id for info in infos if info.image_id), "")
+        return next((info for info in infos if info.image_id), ImageInfo())

@@ -19,8 +19,10 @@ from dray.errors import (
 )
 from dray.image_archive import compute_chain_ids, count_held_layers, omit_held_layers
 from dray.images import HELD_LAYERS_KEY, has_same_content, reference_for_copied_image, registry_of
-from dray.model import ImageOptions
+from dray.model import ImageOptions, PullPolicy
+from dray.node.agent.tasks.images import PlatformChecker
 from dray.node.daemon.node import Feature, Node
+from dray.node.features.images.emulation import find_emulated_architectures
 from dray.node.runtime.core.images import parse_credentials
 from dray.node.runtime.interface import (
     PullProgress,
@@ -68,7 +70,7 @@ def declare_images() -> Feature:
         relays={
             "load_image": lambda node, relay, image: _load_image(node.runtime, relay, image),
             "fetch_image": lambda node, relay, image: _fetch_image(node.runtime, relay, image),
-            "inspect_images": lambda node, relay, query: _inspect(node.runtime, relay, query),
+            "inspect_images": lambda node, relay, query: _inspect(node, node.runtime, relay, query),
             "project_images": _serve_project_images,
             "save_image": _save_image,
             "task_image": _load_task_image,
@@ -86,7 +88,7 @@ async def _serve_project_images(node: Node, relay: Relay, request: ProjectImageR
     elif request.fetch is not None:
         await _fetch_image(store, relay, request.fetch)
     elif request.query is not None:
-        await _inspect(store, relay, request.query)
+        await _inspect(node, store, relay, request.query)
     else:
         raise make_unsupported_error()
 
@@ -106,8 +108,9 @@ async def _fetch_image(store: ImageStore, relay: Relay, image: ImageFetch) -> No
     )
 
 
-async def _inspect(store: ImageStore, relay: Relay, query: ImageQuery) -> None:
-    await relay.stream(inspect_images(store, query), relay.send)
+async def _inspect(node: Node, store: ImageStore, relay: Relay, query: ImageQuery) -> None:
+    platforms = PlatformChecker(node.runtime, find_emulated_architectures)
+    await relay.stream(inspect_images(store, query, platforms), relay.send)
 
 
 async def _save_image(node: Node, relay: Relay, lookup: ImageLookup) -> None:
@@ -198,7 +201,9 @@ def _make_pull_error(image: ImageFetch, refused: Refused) -> DrayError:
     return kind(refused.message, context={} if is_elsewhere else {"image": image.reference})
 
 
-async def inspect_images(runtime: ImageStore, query: ImageQuery) -> AsyncGenerator[ImageInfo, None]:
+async def inspect_images(
+    runtime: ImageStore, query: ImageQuery, platforms: PlatformChecker
+) -> AsyncGenerator[ImageInfo, None]:
     """Yield each image's information when ready, so a slow registry delays no other."""
     slots = asyncio.Semaphore(CONCURRENT_LOOKUPS_MAX)
 
@@ -206,7 +211,10 @@ async def inspect_images(runtime: ImageStore, query: ImageQuery) -> AsyncGenerat
         async with slots:
             if query.in_registry:
                 return replace(await _resolve_in_registry(runtime, lookup), index=index)
-            return replace(await runtime.inspect_image(lookup), index=index)
+            info = await runtime.inspect_image(lookup)
+            if info.image_id and lookup.with_platform_check:
+                info = replace(info, problem=await _check_platform(runtime, lookup, platforms))
+            return replace(info, index=index)
 
     tasks = [asyncio.create_task(inspect(*item)) for item in enumerate(query.images)]
     pending = set(tasks)
@@ -217,6 +225,14 @@ async def inspect_images(runtime: ImageStore, query: ImageQuery) -> AsyncGenerat
                 yield task.result()
     finally:
         await cancel_and_discard(*tasks)
+
+
+async def _check_platform(store: ImageStore, lookup: ImageLookup, checker: PlatformChecker) -> str:
+    """Return why a task could not start from a local image; empty: it could."""
+    image = ImageOptions(lookup.reference, lookup.platform, pull_policy=PullPolicy.NEVER)
+    local = await store.pull(image)
+    refused = isinstance(local, PullResult) and await checker.check_image_platform(image, local)
+    return refused.message if refused else ""
 
 
 async def _resolve_in_registry(runtime: ImageStore, lookup: ImageLookup) -> ImageInfo:

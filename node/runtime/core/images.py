@@ -11,6 +11,7 @@ import base64
 import binascii
 import json
 import re
+import struct
 from collections.abc import Iterable
 from typing import Final
 
@@ -66,6 +67,17 @@ def parse_emulated_architectures(handlers: Iterable[str]) -> frozenset[str]:
             machine = int.from_bytes(pattern[18:20], "big" if is_big else "little")
             emulated.add(_ARCHITECTURE_BY_ELF_MACHINE.get(machine, ""))
     return frozenset(emulated - {""})
+
+
+def build_elf_headers() -> dict[str, bytes]:
+    """Return the start of an executable for each architecture, as emulators recognize it."""
+    headers = {}
+    for machine, name in _ARCHITECTURE_BY_ELF_MACHINE.items():
+        width = 1 if name in ("386", "arm") else 2  # ELFCLASS32, ELFCLASS64
+        order, encoding = (">", _ELF_BIG_ENDIAN) if name == "s390x" else ("<", 1)
+        fields = (_ELF_MAGIC, width, encoding, 1, 2, machine)  # EV_CURRENT, ET_EXEC
+        headers[name] = struct.pack(f"{order}4s3B9x2H44x", *fields)
+    return headers
 
 
 def parse_credentials(content: bytes, registry: str) -> RegistryCredentials | Refused:

@@ -25,6 +25,7 @@ from dray.scheduler.store.core.sealing import NO_SEALER
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.interface import Compare, CompareField, Delete, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
+from dray.views import ImageInfo
 from tests.simulation.replication.api import SimApi
 from tests.simulation.replication.relays import SimRelayBroker
 from tests.simulation.scheduler.loop import LoopClock
@@ -75,7 +76,8 @@ class SimLeader:
             placement_rules=None,
             certificates=SimpleNamespace(derive_key=str.encode),
         )
-        term = Term(environment, self._fence, self.epoch, SimpleNamespace(pull=self._pull))
+        images = SimpleNamespace(pull=self._pull, find_image=self._find_image)
+        term = Term(environment, self._fence, self.epoch, images)
         jobs = BackupOperations(environment)
         jobs.repositories.derive_node_password = _keep_password
         self.parts = VolumeLeader(term, jobs, None)
@@ -133,6 +135,9 @@ class SimLeader:
     def move(self, node_id: NodeId) -> None:
         """Do what `dray volume move` does."""
         self.call(self.api.promote(self.api.new_write(), node=node_id))
+
+    async def _find_image(self, *_: object) -> ImageInfo:
+        return ImageInfo()
 
     async def _pull(self, node_id: NodeId, _: object) -> str:
         await asyncio.sleep(0.01)

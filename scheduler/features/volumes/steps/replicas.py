@@ -48,10 +48,8 @@ _TAKEOVERS_MAX: Final = 32  # at once; it bounds the leader's relays
 # ---- planned moves
 
 
-async def pull_images(attempt: Attempt) -> None:
-    """Make the node a holder, unless a port is busy, or it can neither pull nor copy an image."""
-    term, node_id, view = attempt.term, attempt.node_id, attempt.term.view()
-    group = attempt.find_group(view)
+async def _check_can_start(term: Term, group: VolumeGroup, node_id: NodeId) -> None:
+    view = term.view()
     services = (*group.running_services, *list_sidecars(view.snapshot, group.running_services))
     if obstacle := await find_start_obstacle(term, services, node_id):
         term.health_of(group).image_checks.pop(node_id, None)  # a new check may replace the holder
@@ -59,6 +57,13 @@ async def pull_images(attempt: Attempt) -> None:
             f"{group.display_name} cannot move: {view.name_of(node_id)} {obstacle}",
             hint="nothing was stopped; correct that, or choose another node",
         )
+
+
+async def pull_images(attempt: Attempt) -> None:
+    """Make the node a holder, unless a port is busy, or it can neither pull nor copy an image."""
+    term, node_id, view = attempt.term, attempt.node_id, attempt.term.view()
+    group = attempt.find_group(view)
+    await _check_can_start(term, group, node_id)
     records = filter(None, map(view.snapshot.services.get, group.running_services))
     needed = {
         record.spec.pinned_image.reference
@@ -73,6 +78,7 @@ async def pull_images(attempt: Attempt) -> None:
                 hint="nothing was stopped; make the registry reachable, or `docker load` the "
                 "image there",
             )
+    await _check_can_start(term, group, node_id)  # a pulled image may be for another platform
 
     def add_holder(view: ReplicationView) -> PinChange:
         now = attempt.find_group(view)

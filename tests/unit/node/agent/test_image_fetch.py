@@ -15,7 +15,8 @@ from dray.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from dray.node.features.images.feature import prefetch_image
+from dray.node.agent.tasks.images import PlatformChecker
+from dray.node.features.images.feature import inspect_images, prefetch_image
 from dray.node.runtime.interface import (
     PullProgress,
     PullResult,
@@ -23,7 +24,7 @@ from dray.node.runtime.interface import (
     Refused,
     RegistryCredentials,
 )
-from dray.views import ImageFetch
+from dray.views import ImageFetch, ImageLookup, ImageQuery
 from tests.support.fakes.engine import Call, FakeEngine
 from tests.support.fakes.runtime import FakeRuntime
 
@@ -100,3 +101,25 @@ async def test_who_asks_no_longer_ends_the_pull() -> None:
     with pytest.raises(PermissionDenied) as caught:
         await anext(prefetch_image(runtime, ImageFetch("web:2", auth=b"secret")))
     assert "secret" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("actual", "requested", "emulated", "is_refused"),
+    [
+        ("linux/amd64", "", (), False),
+        ("linux/386", "", (), False),
+        ("linux/arm64", "", (), True),
+        ("linux/arm64", "", ("arm64",), False),
+        ("linux/arm64", "linux/arm64", (), False),
+    ],
+)
+async def test_a_lookup_reports_a_platform_that_cannot_run(actual, requested, emulated, is_refused):
+    """An emulator, or `platform:` in the file, allows a foreign one."""
+    engine = an_engine()
+    engine.images["web:1"] = actual
+    runtime = FakeRuntime(engine)
+    query = ImageQuery((ImageLookup("web:1", platform=requested, with_platform_check=True),))
+    platforms = PlatformChecker(runtime, lambda: frozenset(emulated))
+    [info] = [info async for info in inspect_images(runtime, query, platforms)]
+    assert info.image_id
+    assert (actual in info.problem) is is_refused

@@ -8,7 +8,12 @@ from typing import Final
 import pytest
 
 from dray.node.agent.tasks.images import read_emulated_architectures
-from dray.node.runtime.core.images import is_foreign_platform, parse_emulated_architectures
+from dray.node.features.images.emulation import may_execute
+from dray.node.runtime.core.images import (
+    build_elf_headers,
+    is_foreign_platform,
+    parse_emulated_architectures,
+)
 
 ARM64: Final = "7f454c460201010000000000000000000200b700"
 S390X: Final = "7f454c4602020100000000000000000000020016"  # the one with its bytes the other way
@@ -58,3 +63,15 @@ def test_a_kernel_that_does_not_tell_is_not_taken_for_one_without(tmp_path: Path
     assert read_emulated_architectures(tmp_path) == frozenset()
     (tmp_path / "any-name").write_text(handler(ARM64))
     assert read_emulated_architectures(tmp_path) == frozenset({"arm64"})
+
+
+def test_a_probe_has_the_header_of_its_architecture() -> None:
+    """An emulator that is registered for it counts for that architecture."""
+    for name, header in build_elf_headers().items():
+        assert parse_emulated_architectures([f"enabled\nmagic {header[:20].hex()}"]) == {name}
+
+
+def test_a_probe_fails_only_for_a_format_that_the_kernel_lacks() -> None:
+    """The exit status of an interpreter does not matter."""
+    assert may_execute(b"#!/bin/false\n")
+    assert not may_execute(b"\x7fELF" + bytes(60))

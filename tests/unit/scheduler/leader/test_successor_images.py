@@ -24,9 +24,10 @@ PINNED = "web:3"
 NAMED = {"image": "web:2"}
 NOT_IN_REGISTRY = [NotFound("no tag", context=NAMED)]
 HAS, LACKS, SILENT = [ImageInfo(image_id="sha256:1")], [ImageInfo()], [Unavailable("no stream")]
+FOREIGN = [ImageInfo(image_id="sha256:1", problem="it is linux/arm64")]
 
 
-async def check(image, own, peer, transfer):
+async def check(image, own, peer, transfer, fetched=HAS):
     """Return the result for n1; `own` and `peer` respond to lookups, `transfer` to the rest."""
     transfers = []
 
@@ -37,7 +38,7 @@ async def check(image, own, peer, transfer):
             is_accepted = transfer is NOT_IN_REGISTRY and request.load_image
             yield FakeRelay([] if is_accepted else transfer, request)
         else:
-            lookup = own if node == node_id(1) else peer
+            lookup = (fetched if transfers else own) if node == node_id(1) else peer
             yield FakeRelay([b"archive"] if request.save_image else lookup, request)
 
     service = a_service(image=image)
@@ -67,6 +68,7 @@ async def check(image, own, peer, transfer):
     ("image", "own", "peer", "transfer", "expected"),
     [
         ("web:2", HAS, LACKS, [], ("confirmed", [])),
+        ("web:2", FOREIGN, LACKS, [], ("final", [])),
         ("web:2", SILENT, LACKS, [], ("waits", [])),
         ("web:2", LACKS, LACKS, [], ("confirmed", ["pull"])),
         ("web:2", LACKS, LACKS, [Unavailable("timeout", context=NAMED)], ("waits", ["pull"])),
@@ -123,3 +125,8 @@ async def test_the_responses_of_many_slow_nodes_are_kept_until_all_are_there():
     assert not images.checks
     running.cancel()
     await asyncio.wait({running})
+
+
+async def test_a_pulled_image_that_the_node_cannot_run_ends_the_update():
+    """A registry serves an image of one platform to every node."""
+    assert await check("web:2", LACKS, LACKS, [], fetched=FOREIGN) == ("final", ["pull"])

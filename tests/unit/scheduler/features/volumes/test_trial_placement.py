@@ -32,6 +32,7 @@ from dray.scheduler.store.core.volume_records import (
     VolumeOperation,
     VolumeReplication,
 )
+from dray.views import ImageInfo
 from tests.support.builders import a_key, a_slot, a_task, node_id, reserving
 from tests.unit.scheduler.features.risks import cluster as risks
 from tests.unit.scheduler.features.volumes.builders import (
@@ -152,12 +153,14 @@ async def test_a_holder_without_an_image_that_is_never_pulled_is_replaced():
     task = replace(spec.task, container=replace(spec.task.container, image=image))
     view = with_web_on_holder(replace(spec, task=task))
 
-    async def find_image_id(node, _):
-        return "" if node == N2 else "sha256:1"
+    async def find_image(node, _):
+        problem = "it is linux/arm64" if node == N1 else ""
+        return ImageInfo(image_id="" if node == N2 else "sha256:1", problem=problem)
 
-    images, environment = SimpleNamespace(find_image_id=find_image_id), SimpleNamespace(relays=None)
+    images, environment = SimpleNamespace(find_image=find_image), SimpleNamespace(relays=None)
     term = SimpleNamespace(view=lambda: view, images=images, environment=environment)
     assert "web:1" in await find_start_obstacle(term, [a_key("db")], N2)
+    assert "arm64" in await find_start_obstacle(term, [a_key("db")], N1)
     assert not await find_start_obstacle(term, [a_key("db")], N3)
     assert next_holders(view, N2, obstructed=[N2]) == (N2, N3)
 
