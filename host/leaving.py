@@ -83,6 +83,10 @@ class CleanupResult(Protocol):
     def volumes_removed(self) -> int:
         """How many volumes were removed."""
 
+    @property
+    def volumes_adopted(self) -> Sequence[str]:
+        """Names of the kept volumes that dray has not created."""
+
 
 @dataclass(frozen=True, slots=True)
 class LeaveActions:
@@ -95,6 +99,8 @@ class LeaveActions:
         restore_engine_settings: Restores Docker's settings; returns why it could not, or "".
         remove_files: Removes settings, certificates and data; blocks.
         report_progress: Prints progress.
+        list_local_data: Names the data on this host that the cluster may still need; None: it
+            needs none, as on a clone.
     """
 
     node_registration: NodeRegistration | None
@@ -104,6 +110,7 @@ class LeaveActions:
     restore_engine_settings: Callable[[], Awaitable[str]]
     remove_files: Callable[[], None]
     report_progress: Callable[[str], None]
+    list_local_data: Callable[[], Awaitable[Sequence[str]]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,8 +144,17 @@ async def check_can_leave(actions: LeaveActions, options: LeaveOptions) -> None:
         reason = await actions.node_registration.describe_unmovable_tasks()
     if reason:
         raise FailedPrecondition(reason, hint=_FORCE_HINT)
-    if actions.node_registration is not None and not options.removes_volumes:
+    if options.removes_volumes:
+        return
+    if actions.node_registration is not None:
         await actions.node_registration.check_data()
+    elif actions.list_local_data and (names := await actions.list_local_data()):
+        raise FailedPrecondition(
+            f"this node has the data of {join_truncated(names, SERVICES_SHOWN_MAX)}, and the "
+            "cluster cannot be asked whether it has another copy",
+            hint="run the command again when a manager responds; with --force the data stays on "
+            "the host, but the cluster loses it",
+        )
 
 
 async def leave_cluster(actions: LeaveActions, options: LeaveOptions) -> CleanupResult:
@@ -227,6 +243,11 @@ async def _describe_remains(registry: NodeRegistration) -> str:
         return f"{pluralize(len(services), 'task')} ({names})"
     volumes = await registry.list_replicated_volumes()
     return f"the volume {volumes[0]} (see `dray volume ls`)" if volumes else ""
+
+
+def is_removal_approved(layout: HostLayout) -> bool:
+    """Return whether `dray node rm USER@HOST` has marked this host, after the cluster's checks."""
+    return (layout.settings_directory / "leaving").exists()
 
 
 def existing_dray_paths(layout: HostLayout) -> list[Path]:

@@ -111,7 +111,7 @@ class _LeavingNode:
         *,
         is_copy: bool = False,
     ) -> None:
-        from dray.host.leaving import LeaveOptions, unused_path_for_kept_data
+        from dray.host.leaving import LeaveOptions, is_removal_approved, unused_path_for_kept_data
         from dray.host.store.departure import find_local_etcd_member
 
         self._context = context
@@ -120,6 +120,7 @@ class _LeavingNode:
         self._args = args
         self._options = LeaveOptions(args.force, args.timeout, args.volumes)
         self._is_clone = is_copy  # then the node and the etcd member are the original's
+        self._is_approved = is_removal_approved(layout)
         managers = [scheduler.host for scheduler in former.schedulers]
         self._etcd_member = None if is_copy else find_local_etcd_member(layout, managers)
         self._kept_data_directory = unused_path_for_kept_data(layout) if args.keep_data else None
@@ -154,8 +155,10 @@ class _LeavingNode:
         from dray.host.live_restore import undo_live_restore
         from dray.host.supervision.services import detect_service_manager
         from dray.node.commands.cleanup import clean_up
+        from dray.node.commands.local_data import list_local_data
 
         layout, former = self._layout, self._node
+        may_have_data = not (self._is_clone or self._is_approved)
         return LeaveActions(
             node_registration=registry,
             etcd_membership=self._etcd_member,
@@ -168,6 +171,7 @@ class _LeavingNode:
                 remove_dray_files, layout, former.data_dir, self._kept_data_directory
             ),
             report_progress=self._context.warn,
+            list_local_data=partial(list_local_data, former) if may_have_data else None,
         )
 
 
@@ -181,10 +185,12 @@ def _print_cleanup_result(
     if result.volumes_removed:
         removed.append(pluralize(result.volumes_removed, "volume"))
     print(f"this host has left its cluster: {' and '.join(removed)} removed", file=context.out)
-    if result.volumes_kept:
+    if adopted := ", ".join(result.volumes_adopted):
+        print(f"kept the volumes that dray did not create: {adopted}", file=context.out)
+    if count := len(result.volumes_kept) - len(result.volumes_adopted):
         label = f"label=dray.cluster-id={former.cluster_id}"
         print(
-            f"{pluralize(len(result.volumes_kept), 'volume')} with data left here; to remove them: "
+            f"{pluralize(count, 'volume')} with data left here; to remove them: "
             f"docker volume rm $(docker volume ls -q --filter {label})",
             file=context.out,
         )

@@ -94,11 +94,13 @@ class CleanupResult:
         containers_removed: How many were removed.
         volumes_kept: Names of the cluster's volumes that are still there.
         volumes_removed: How many are not.
+        volumes_adopted: Those of the kept ones that dray has not created.
     """
 
     containers_removed: int = 0
     volumes_kept: tuple[str, ...] = ()
     volumes_removed: int = 0
+    volumes_adopted: tuple[str, ...] = ()
 
 
 def read_installation(variables: Mapping[str, str], file: Path) -> NodeInstallation:
@@ -235,8 +237,9 @@ async def _clean_up_volumes(
         if refused is not None:
             raise FailedPrecondition(f"volume {volume.name} was not removed: {refused.message}")
     await release_pool(runtime, cluster_id, keep_replicas=not remove)
-    kept = tuple(volume.name for volume in await runtime.list_volumes(label))
-    return CleanupResult(containers, kept, len(removed))
+    kept = await runtime.list_volumes(label)
+    adopted = tuple(volume.name for volume in kept if is_adopted(volume))
+    return CleanupResult(containers, tuple(volume.name for volume in kept), len(removed), adopted)
 
 
 async def finish_changes(runtime: PoolRuntime) -> None:

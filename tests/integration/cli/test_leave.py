@@ -125,6 +125,8 @@ def test_nothing_is_left(lab_factory: LabFactory, tmp_path: Path) -> None:
             assert changed(before[second.name], state(second)) == {}
             end_daemon(cluster, first)
         status, said = leave(first)
+        assert (status, "has the data of shop/data, and" in said) == (1, True), said
+        status, said = leave(first, "--force")
         assert (status, "dray node rm host1" in said) == (0, True), said
         volume = first.docker.volumes.list()[0].attrs["Mountpoint"]
         assert first.exec(["cat", f"{volume}/said"]).stdout == "hook\nended\n"

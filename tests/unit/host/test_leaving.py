@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import pytest
@@ -251,3 +251,20 @@ async def test_a_node_with_data_leaves_only_if_the_user_gives_it_up(consent: str
     assert machine.did == []
     await leave_cluster(machine.parts(), LeaveOptions(**{consent: True}))
     assert "warning: shop/data" in machine.said
+
+
+@pytest.mark.parametrize("consent", ["is_forced", "removes_volumes"])
+async def test_without_the_cluster_a_node_with_data_leaves_only_with_consent(consent: str) -> None:
+    """While the cluster responds, it decides: the local copy may be a stale one."""
+
+    async def list_data() -> list[str]:
+        return ["shop/data"]
+
+    machine = Machine()
+    actions = replace(machine.parts(is_reached=False), list_local_data=list_data)
+    with pytest.raises(FailedPrecondition, match="shop/data"):
+        await leave_cluster(actions, LeaveOptions())
+    assert machine.did == []
+    await leave_cluster(actions, LeaveOptions(**{consent: True}))
+    await leave_cluster(replace(actions, node_registration=machine), LeaveOptions())
+    assert machine.did == ALL[2:] + ALL
