@@ -186,6 +186,8 @@ def _describe_users(volume: StoredVolume, nodes_by_mount: Mapping[tuple[str, str
 
 
 def _stale_copy_note(volume: StoredVolume) -> tuple[str, ...]:
+    if volume.is_unreadable:
+        return ("no files: lost with the storage pool",)
     if volume.is_stale and volume.operation:
         return ("incoming copy",)
     generation = f" (generation {volume.generation})" if volume.generation else ""

@@ -62,7 +62,8 @@ class NodeCleanup:
         delay_s = Backoff(RETRY_INTERVAL_MIN_S, POLL_INTERVAL_S, 1.5).step_s(state.failures)
         state.due_at_s = term.clock.monotonic_s() + delay_s
         report = await term.execute(node_id, ReplicaCommand(ReplicaAction.INSPECT))
-        is_done = True
+        node = term.view().observed.nodes.get(node_id)
+        is_done = not (node and node.unreadable_volumes)  # a new pool may get their replicas soon
         for stored in report.volumes:
             if (commands := self._plan(node_id, stored)) == []:
                 continue

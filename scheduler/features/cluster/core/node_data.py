@@ -45,17 +45,22 @@ def find_data_loss(
     pins = (pin for pin in snapshot.volume_pins.values() if _has_local_data(snapshot, pin))
     found = (_find_last_copy(snapshot, nodes, pin, node_id) for pin in pins)
     lost = sorted(data for data in found if data and data.name not in moving)
-    drain = f"`dray node drain {snapshot.nodes[node_id].name}`"
-    advice = f"copy it to a named volume, or give it up with {drain} or `dray volume rm`"
-    anonymous = _list_anonymous_data(snapshot, nodes, node_id)
-    lost += (_Data(_name_anonymous_volume(slot, path), advice) for slot, path in anonymous)
+    drain = f"`dray node drain {snapshot.nodes[node_id].name}` or "
+    # A database counts even if its slot has started anew elsewhere.
+    reported = nodes[node_id].anonymous_databases if node_id in nodes else ()
+    databases = {(slot, path) for slot, path in reported if slot.service_key in snapshot.services}
+    for item in sorted(databases.union(_list_anonymous_data(snapshot, nodes, node_id))):
+        commands = f"{'' if item in databases else drain}`dray volume rm`"
+        advice = f"copy it to a named volume, or give it up with {commands}"
+        lost.append(_Data(_name_anonymous_volume(*item), advice))
     if not lost:
         return None
     names = join_truncated([data.name for data in lost], _NAMES_SHOWN_MAX)
+    more = " (the command then names the step for the next one)" if len(lost) > 1 else ""
     return FailedPrecondition(
         f"node {snapshot.nodes[node_id].name} has the data of {names}",
-        hint=f"first {lost[0].advice}; with --force the data stays on the host, but the cluster "
-        "loses it",
+        hint=f"first {lost[0].advice}{more}; with --force the data stays on the host, but the "
+        "cluster loses it",
     )
 
 
@@ -98,7 +103,8 @@ def _find_last_copy(
             return None
         holders = pin.replication.holders if pin.replication else ()
         has_other = any(n != node_id and not is_node_lost(snapshot, nodes, n) for n in holders)
-        has_copy = node_id in holders or stale_copy_on(snapshot, pin, node_id)
+        is_readable = not is_copy_unreadable(nodes, pin, node_id)
+        has_copy = node_id in holders or (is_readable and stale_copy_on(snapshot, pin, node_id))
         return recover if has_copy and not has_other else None
     if is_gone:
         return None
@@ -106,6 +112,8 @@ def _find_last_copy(
         return recover
     if is_directory:
         return _Data(name, f"back it up, and run `dray volume restore {name} --node NODE`")
+    if pin.is_external:
+        return _Data(name, f"replace `external` by `name: {pin.volume}`, deploy, and move {name}")
     return _Data(name, f"run `dray volume move {name} NODE` or `dray volume rm {name}`")
 
 

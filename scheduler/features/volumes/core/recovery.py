@@ -21,7 +21,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     is_copy_gone,
     is_copy_unreadable,
     is_node_lost,
-    nodes_with_stale_copy,
+    nodes_with_readable_stale_copy,
     pin_volume_to_node,
     pinned_node_name,
     volume_display_name,
@@ -62,7 +62,8 @@ def recover_volume(
     else:
         pin = _abandon_lost_copy(snapshot, nodes, old)
     stale = sorted(
-        snapshot.nodes[node_id].name for node_id in nodes_with_stale_copy(snapshot, nodes, pin)
+        snapshot.nodes[node_id].name
+        for node_id in nodes_with_readable_stale_copy(snapshot, nodes, pin)
     )
     holders = map(snapshot.nodes.get, old.replication.holders if old.replication else ())
     reply = RecoverVolumeResponse(
@@ -146,7 +147,7 @@ def _choose_copy(
 ) -> VolumePin:
     if node_id == pin.node_id and not pin.is_removed:
         return replace(pin, is_given_up=False)
-    stale = nodes_with_stale_copy(snapshot, nodes, pin)
+    stale = nodes_with_readable_stale_copy(snapshot, nodes, pin)
     if node_id not in stale:
         names = ", ".join(sorted(snapshot.nodes[other].name for other in stale))
         raise FailedPrecondition(

@@ -189,6 +189,9 @@ def _retire(
     elif stored.snapshots and node_id not in state.holders:
         yield from keep_remnant(pin, stored)
         yield _remove_snapshots(stored)
+    elif stored.snapshots and is_copy_unreadable(view.observed.nodes, pin, node_id):
+        # A new pool has replaced a lost one, whose Docker volume now refers to nothing.
+        yield ReplicaCommand(ReplicaAction.DEMOTE, (_name_for_node(stored),), suffix="diverged")
 
 
 def keep_remnant(pin: VolumePin, stored: PoolVolume) -> Iterator[ReplicaCommand]:

@@ -44,13 +44,16 @@ class StorageHandlers(RelayHandlers):
         """Stream what a node's engine stores."""
         relay_request = OpenRelay(storage=from_proto(request.query, StorageQuery, name="query"))
         async for header, listing in self._query_node(request.node, relay_request, StorageAnswer):
-            snapshot = self._states.current().snapshot
-            node_id = find_node(snapshot, request.node).node_id
+            state = self._states.current()
+            snapshot, node_id = state.snapshot, find_node(state.snapshot, request.node).node_id
+            node = state.leader_state.observed.nodes.get(node_id) if state.leader_state else None
+            lost = node.unreadable_volumes if node else ()
+            listed = (dataclasses.replace(v, is_unreadable=v.name in lost) for v in listing.volumes)
             volumes = tuple(
                 with_running_operation(
                     snapshot, node_id, with_copy_generation(snapshot, node_id, volume)
                 )
-                for volume in listing.volumes
+                for volume in listed
             )
             storage = dataclasses.replace(
                 listing, volumes=with_mounting_services(snapshot, volumes)

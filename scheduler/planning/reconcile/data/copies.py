@@ -81,9 +81,11 @@ def is_copy_gone(
     return copy.is_made and node.has_reported_all_volumes and volume not in node.volumes
 
 
-def is_copy_unreadable(nodes: NodeObservations, pin: VolumePin) -> bool:
-    """Return whether a ready node lacks the files of the current copy; its disk may return."""
-    node = nodes.get(pin.node_id)
+def is_copy_unreadable(
+    nodes: NodeObservations, pin: VolumePin, node_id: NodeId | None = None
+) -> bool:
+    """Return whether a ready node, by default the pin's, lacks its copy's files for now."""
+    node = nodes.get(node_id or pin.node_id)
     if node is None or node.condition is not NodeCondition.READY:
         return False
     return pin.volume in node.unreadable_volumes
@@ -105,6 +107,14 @@ def nodes_with_stale_copy(
         for node_id in snapshot.nodes
         if node_id != pin.node_id and _may_have_copy(snapshot, nodes, pin, node_id)
     ]
+
+
+def nodes_with_readable_stale_copy(
+    snapshot: Snapshot, nodes: NodeObservations, pin: VolumePin
+) -> list[NodeId]:
+    """Return the nodes whose stale copy could become the current one."""
+    stale = nodes_with_stale_copy(snapshot, nodes, pin)
+    return [node_id for node_id in stale if not is_copy_unreadable(nodes, pin, node_id)]
 
 
 def _may_have_copy(

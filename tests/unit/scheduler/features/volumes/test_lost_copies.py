@@ -11,6 +11,7 @@ from dray.scheduler.features.volumes.core.backups.volumes import find_policy_vol
 from dray.scheduler.features.volumes.core.intents import choose_destination
 from dray.scheduler.features.volumes.core.promotion import is_copy_lost, is_failover_due
 from dray.scheduler.features.volumes.core.restore_plan import choose_restore_node
+from dray.scheduler.planning.reconcile.data.copies import nodes_with_readable_stale_copy
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.support.builders import a_container, a_service, a_slot, a_task, node_id
@@ -86,6 +87,12 @@ REMOVALS = {
     "replica of a lost pool": (with_node(protected(), N1, **NO_POOL), N2, "volume failover"),
     "one of two replicas": (lose(with_state(protected(), holders=(N2, N3))), N2, ""),
     "anonymous": (with_anonymous_data(3), N3, "anonymous"),
+    "anonymous database after a drain": (
+        with_node(with_anonymous_data(2), N3, anonymous_databases={(TASK.slot, "/data")}),
+        N3,
+        "anonymous",
+    ),
+    "external": (with_pin(protected(), is_external=True), N1, "name: shop_data"),
     "anonymous after a drain": (with_anonymous_data(2), N3, ""),
 }
 
@@ -110,3 +117,12 @@ def test_before_a_drain_only_the_volumes_that_it_cannot_move_count(holders):
     view = with_state(protected(), holders=holders)
     loss = find_data_loss(view.snapshot, view.observed.nodes, N1, assumes_drain=True)
     assert (loss is None) == bool(holders)
+
+
+@pytest.mark.parametrize(("report", "expected"), [({}, True), (NO_POOL, False)])
+def test_a_stale_copy_is_offered_only_if_it_has_its_files(report, expected):
+    """Docker lists it in both cases."""
+    view = with_node(protected(), N3, volumes=frozenset({"shop_data"}), **report)
+    pin = view.snapshot.volume_pins[DATA]
+    offered = nodes_with_readable_stale_copy(view.snapshot, view.observed.nodes, pin)
+    assert (N3 in offered) is expected

@@ -487,6 +487,13 @@ def clean_up(view, node, lineage=LINEAGE, *, is_writable=False, age_s=1.0):
     return plan_cleanup(view, node, volume, {"0-removed"})
 
 
+def test_the_volume_of_a_lost_pool_is_removed_once_a_new_pool_has_a_replica():
+    """Until then the disk may return."""
+    view = with_node(protected(), N2, unreadable_volumes=frozenset({"shop_data"}))
+    assert clean_up(view, N2, lineage="") == []
+    assert [command.action for command in clean_up(view, N2)] == [ReplicaAction.DEMOTE]
+
+
 def test_replicas_are_removed_only_while_the_current_copy_is_there():
     """Never those of the volume's node or of a holder."""
     view = protected()
