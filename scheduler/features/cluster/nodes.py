@@ -84,7 +84,8 @@ class NodeHandlers(Handlers):
             )
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
-            return nodes.update_node(snapshot, request.node, change, call)
+            attempts = before.leader_state.observed.attempts if before.leader_state else None
+            return nodes.update_node(snapshot, request.node, change, call, attempts)
 
         before = self._states.current()  # afterwards, the tasks may have moved already
         result = await self._writer.commit_or_dry_run(request, draft)
@@ -118,6 +119,9 @@ class NodeHandlers(Handlers):
             node_id = find_node(snapshot, request.node).node_id
             observation = observed.get(node_id)
             condition = observation.condition if observation else NodeCondition.UNKNOWN
+            loss = find_data_loss(snapshot, observed, node_id, assumes_drain=request.assume_drain)
+            if loss and condition is NodeCondition.DOWN and not request.force:
+                raise loss  # first: the refusal because of its tasks only suggests --force
             removal = nodes.remove_node(
                 snapshot,
                 request.node,
@@ -126,7 +130,6 @@ class NodeHandlers(Handlers):
                 force=request.force,
                 random_bytes=self._environment.random_bytes,
             )
-            loss = find_data_loss(snapshot, observed, node_id, assumes_drain=request.assume_drain)
             if loss and (request.keep_data or not request.force):
                 raise loss
             warnings[:] = [f"{loss.message}, which the cluster loses"] if loss else []

@@ -106,7 +106,7 @@ class KeyKind(enum.Enum):
     PENDING_CHANGE = "pending", 1, records.PendingRecord, "pending"
     NODE = "nodes", 1, NodeRecord, "nodes"
     NODE_NAME = "node-names", 1, str, "node_names"
-    DRAIN = "drains", 1, str
+    DRAIN = "drains", 1, str, "drains", str, lambda text: frozenset(text.split())
     SUBNET = "subnets", 1, str, "subnets", int
     VIP = "vips", 1, str, "vips", str, lambda text: ServiceKey(*text.split("/", 1))
     PORTS = "ports", 0, str
@@ -258,8 +258,17 @@ def node_name_key(name: str) -> str:
 
 
 def drain_key(node_id: NodeId) -> str:
-    """Return the key that is written when a node's drain begins; its revision orders drains."""
+    """Return the key that is written when a node's drain begins; its revision orders drains.
+
+    It lists the slots that must serve after their move, as `format_drained_slot` names them and
+    separated by spaces. Earlier releases stored the node's id, which matches no slot.
+    """
     return f"{KEY_ROOT}{KeyKind.DRAIN.path}/{node_id}"
+
+
+def format_drained_slot(slot: SlotKey) -> str:
+    """Return a slot as the value of a `drain_key` lists it."""
+    return f"{slot.project}/{slot.service}/{slot.slot}"
 
 
 def removed_node_key(node_id: NodeId) -> str:

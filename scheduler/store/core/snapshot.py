@@ -101,6 +101,7 @@ class Snapshot:
         node_verdicts: The leader's records of nodes that are down or removed.
         scalings: The decisions of automatic scaling; `services` has their numbers already.
         usage: The measured history of services.
+        drains: The slots that each drained node had, and that were not failing; see `drain_key`.
         cron_verdicts: The progress of jobs' schedules.
         run_verdicts: The results of jobs' last runs, by job and number.
         events: The events in each slot of the ring buffer.
@@ -180,6 +181,7 @@ class Snapshot:
     web: WebRecord | None = None
     web_sessions: Mapping[str, WebSessionRecord] = field(default_factory=dict)
     usage: Mapping[ServiceKey, UsageRecord] = field(default_factory=dict)
+    drains: Mapping[NodeId, frozenset[str]] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
 

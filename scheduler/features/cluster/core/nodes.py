@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import dataclasses
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from dray.cluster.crash_loops import is_looping
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import (
     GLOBAL_KINDS,
+    AttemptReport,
+    AttemptState,
     Availability,
     GossipKey,
+    Health,
     MountKind,
     NodeCondition,
     NodeRecord,
@@ -22,6 +26,7 @@ from dray.model import (
     Taint,
     string_map,
 )
+from dray.names import TaskId
 from dray.scheduler.commands.core.draft import Draft, WriteContext, check_revision
 from dray.scheduler.nodes.core.admission import is_label_protected, protect_labels
 from dray.scheduler.state.core.lookup import find_node, refuse_if_unreadable
@@ -31,6 +36,7 @@ from dray.scheduler.store.core.keys import (
     CLUSTER_KEY,
     GOSSIP_KEYRING_KEY,
     drain_key,
+    format_drained_slot,
     node_key,
     node_name_key,
     node_verdict_key,
@@ -45,6 +51,7 @@ from dray.views import RemoveNodeResponse, RotateGossipKeyResponse, UpdateNodeRe
 LABELS_MAX: Final = 256  # labels, and taints, of a node
 LABEL_LENGTH_MAX: Final = 256  # characters of a label's key or value
 GOSSIP_KEYS_MAX: Final = 8  # keys of gossip that nodes accept
+DRAINED_SLOTS_MAX: Final = 2_000  # that a drain records
 _GOSSIP_KEY_BYTES: Final = 32
 _LABEL_KEY_PATTERN: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._/-]*[A-Za-z0-9])?")
 
@@ -60,8 +67,14 @@ class NodeChange:
     availability: Availability | None = None
 
 
-def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: WriteContext) -> Draft:
-    """Change a node's registry entry.
+def update_node(
+    snapshot: Snapshot,
+    name: str,
+    change: NodeChange,
+    call: WriteContext,
+    attempts: Mapping[TaskId, AttemptReport] | None = None,
+) -> Draft:
+    """Change a node's registry entry; `attempts` are the reports that only the leader has.
 
     Raises:
         DrayError: It does not exist, has another revision, or a label is malformed.
@@ -96,10 +109,30 @@ def update_node(snapshot: Snapshot, name: str, change: NodeChange, call: WriteCo
         writes: tuple[Operation, ...] = (Put(unchanged.key, encode(after)),)
         if after.availability is not record.availability:
             turn, is_drain = drain_key(record.node_id), after.availability is Availability.DRAIN
-            writes += (Put(turn, encode(record.node_id)) if is_drain else Delete(turn),)
+            slots = _list_sound_slots(snapshot, record, attempts or {}, call.now_unix_s)
+            writes += (Put(turn, encode(" ".join(slots))) if is_drain else Delete(turn),)
         draft = Draft((unchanged,), writes, dataclasses.replace(snapshot, nodes=nodes), reply)
     # Without users, a node could make this call itself, so protection would only be in the way.
     return _protect_changed_labels(draft, change) if call.user else draft
+
+
+def _list_sound_slots(
+    snapshot: Snapshot,
+    node: NodeRecord,
+    attempts: Mapping[TaskId, AttemptReport],
+    now_unix_s: float,
+) -> Iterator[str]:
+    """Yield a node's slots, except those that fail already: they must not hold up its drain."""
+    assignment = snapshot.assignments.get(node.node_id)
+    for task in assignment.tasks[:DRAINED_SLOTS_MAX] if assignment else ():
+        attempt = attempts.get(task.task_id)
+        is_failing = attempt is not None and (
+            attempt.state in (AttemptState.FAILED, AttemptState.REJECTED)
+            or attempt.health is Health.UNHEALTHY
+            or is_looping(attempt, now_unix_s)
+        )
+        if not (task.stop or is_failing):
+            yield format_drained_slot(task.slot)
 
 
 def _protect_changed_labels(draft: Draft, change: NodeChange) -> Draft:

@@ -11,7 +11,8 @@ from copy import copy
 from dataclasses import replace
 from typing import Final
 
-from dray.model import GLOBAL_KINDS, JOB_KINDS, AttemptState, Health, SlotKey
+from dray.cluster.crash_loops import required_stable_uptime_s
+from dray.model import GLOBAL_KINDS, JOB_KINDS, AttemptState, Health, NodeUsage, ServiceKey, SlotKey
 from dray.names import NodeId
 from dray.scheduler.features.risks.core.effects import (
     DATA_LOSS,
@@ -25,13 +26,14 @@ from dray.scheduler.features.risks.core.prediction import predict_risks
 from dray.scheduler.features.risks.core.rehearsal import Steps
 from dray.scheduler.planning.reconcile import service_display_name
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
+from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import list_down_members
 from dray.scheduler.planning.replication.drains import list_movable_volumes
 from dray.scheduler.planning.replication.trial_placement import (
     list_sidecars,
     list_slots,
 )
-from dray.scheduler.store.core.keys import drain_key
+from dray.scheduler.store.core.keys import drain_key, format_drained_slot
 from dray.views import CheckDrainResponse
 from dray.views.text import join_truncated
 
@@ -98,31 +100,63 @@ def _list_unfinished_moves(
 
 
 def _list_unproven_moves(base: Baseline, nodes: Set[NodeId]) -> Iterator[str]:
-    """Yield the services that this drain has moved with their data, and that do not serve yet."""
+    """Yield why the services that this drain has moved cannot be relied on yet."""
+    context = base.context
+    moved = dict(_list_moved_slots(base, nodes)) | dict(_list_promoted_slots(base, nodes))
+    for slot, node_id in sorted(moved.items()):
+        name, node_name = service_display_name(slot.service_key), context.node_name(node_id)
+        held = context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ())
+        items = [item for item in held if item.node_id not in nodes and not item.task.stop]
+        node = context.node_observation(node_id)
+        usage = (node.usage if node else None) or NodeUsage()
+        killed = {kill.task_id for kill in usage.memory_kills}
+        if usage.memory_fault or not all(kill.is_over_limit for kill in usage.memory_kills):
+            yield f"{name} has moved to {node_name}, which is out of memory"
+        elif any(item.task.task_id in killed for item in items):
+            yield f"{name} has exceeded its memory limit on {node_name}"
+        elif not any(_has_started_well(base, item) for item in items):
+            attempts = filter(None, map(context.latest_attempt, items))
+            if any(a.short_runs_s or a.state is AttemptState.FAILED for a in attempts):
+                yield f"{name} has failed on {node_name} (`dray explain {name}`)"
+            else:
+                yield f"{name} does not serve on {node_name} yet"
+
+
+def _list_moved_slots(base: Baseline, nodes: Set[NodeId]) -> Iterator[tuple[SlotKey, NodeId]]:
+    """Yield the replicas that these nodes had when their drains began, with their new nodes."""
+    snapshot = base.snapshot
+    drained = {name for node_id in nodes for name in snapshot.drains.get(node_id, ())}
+    services = {ServiceKey(*name.split("/")[:2]) for name in drained if "/" in name}
+    for slot in list_slots(snapshot, services):
+        if format_drained_slot(slot) in drained:
+            for item in base.context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ()):
+                if item.node_id not in nodes and not item.task.stop:
+                    yield slot, item.node_id
+
+
+def _list_promoted_slots(base: Baseline, nodes: Set[NodeId]) -> Iterator[tuple[SlotKey, NodeId]]:
+    """Yield the slots whose data this drain has moved, with its node; they may have no task."""
     snapshot = base.snapshot
     drains = {snapshot.mod_revisions.get(drain_key(node_id)) for node_id in nodes}
     for group in base.volume_groups:
         promotions, services = group.volumes[0].state.promotions, group.running_services
-        if group.node_id in nodes or not any(item.drain_revision in drains for item in promotions):
-            continue
-        for slot in list_slots(snapshot, (*services, *list_sidecars(snapshot, services))):
-            if not _has_started_well(base, slot, group.node_id):
-                name = service_display_name(slot.service_key)
-                yield f"{name} does not serve on {base.context.node_name(group.node_id)} yet"
+        if group.node_id not in nodes and any(item.drain_revision in drains for item in promotions):
+            for slot in list_slots(snapshot, (*services, *list_sidecars(snapshot, services))):
+                yield slot, group.node_id
 
 
-def _has_started_well(base: Baseline, slot: SlotKey, node_id: NodeId) -> bool:
-    """Return whether a slot is healthy on a node, has kept running there, or has completed."""
+def _has_started_well(base: Baseline, item: AssignedTask) -> bool:
+    """Return whether a task has completed, or serves and has outlasted its earlier crashes."""
     context = base.context
-    for item in context.assigned_tasks.get(slot.service_key, {}).get(slot.slot, ()):
-        if item.node_id != node_id or not (attempt := context.latest_attempt(item)):
-            continue
-        is_done = attempt.state is AttemptState.COMPLETED and context.has_reported_final_exit(item)
-        uptime_s = abs(context.now_unix_s - attempt.started_unix_s)  # the node's clock may be ahead
-        is_proven = attempt.health is Health.HEALTHY or uptime_s >= _PROVEN_UPTIME_S
-        if is_done or attempt.is_asleep or (is_proven and context.is_task_serving(item)):
-            return True
-    return False
+    if (attempt := context.latest_attempt(item)) is None:
+        return False
+    is_done = attempt.state is AttemptState.COMPLETED and context.has_reported_final_exit(item)
+    uptime_s = abs(context.now_unix_s - attempt.started_unix_s)  # the node's clock may be ahead
+    needed_s = max(
+        0.0 if attempt.health is Health.HEALTHY else _PROVEN_UPTIME_S,
+        required_stable_uptime_s(attempt.short_runs_s),
+    )
+    return is_done or attempt.is_asleep or (uptime_s >= needed_s and context.is_task_serving(item))
 
 
 def _describe_turn(base: Baseline, earlier: Set[NodeId]) -> str:

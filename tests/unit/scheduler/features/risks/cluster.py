@@ -45,6 +45,7 @@ class Cluster:
         self.zones = dict(enumerate(zones, 1))
         self.tasks = {number: [] for number in self.zones}
         self.records, self.volumes, self.drained = [], [], []
+        self.drains, self.usage = {}, {}
         self.pins, self.attempts, self.conditions = {}, {}, {}
 
     def run(
@@ -85,6 +86,7 @@ class Cluster:
             a_snapshot(self.records, self.tasks, nodes=nodes),
             volume_pins=self.pins,
             projects={"shop": ProjectRecord(ProjectSpec("shop", volumes=tuple(self.volumes)))},
+            drains=self.drains,
             mod_revisions={drain_key(node_id(n)): turn for turn, n in enumerate(self.drained, 1)},
         )
         reports = {
@@ -92,6 +94,7 @@ class Cluster:
                 self.conditions.get(n, NodeCondition.READY),
                 0,
                 an_info(n),
+                self.usage.get(n),
                 has_reported_all_volumes=True,
             )
             for n in self.zones
