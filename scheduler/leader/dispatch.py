@@ -141,6 +141,7 @@ def _changed_projects(before: Snapshot, after: Snapshot) -> set[str]:
     """Return the projects that changed in a way that affects what their nodes are sent."""
     changed = set(differing_keys(before.projects, after.projects))
     changed |= {key.project for key in differing_keys(before.services, after.services)}
+    changed |= {key.project for key in differing_keys(before.port_verdicts, after.port_verdicts)}
     changed |= {
         key.project
         for key in differing_keys(before.rollouts, after.rollouts)

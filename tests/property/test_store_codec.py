@@ -199,6 +199,7 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
         keys.volume_key(project, service): (KeyKind.VOLUME, (project, service)),
         keys.rollout_key(key): (KeyKind.ROLLOUT, (project, service)),
         keys.cron_key(key): (KeyKind.CRON, (project, service)),
+        keys.listeners_key(key): (KeyKind.LISTENERS, (project, service)),
         keys.usage_key(key): (KeyKind.USAGE, (project, service)),
         keys.scaling_key(key): (KeyKind.SCALING, (project, service)),
         keys.run_key(key, number): (KeyKind.RUN, (project, service, padded)),
@@ -210,7 +211,7 @@ def test_every_key_is_read_back(project: str, service: str, number: int, digest:
         parsed = parse_key(text)
         assert parsed is not None
         assert (parsed.kind, parsed.parts) == (kind, parts)
-    assert len(expected) == 14
+    assert len(expected) == 15
 
 
 @given(NAMES, PARTS, PARTS)

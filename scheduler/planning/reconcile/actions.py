@@ -29,6 +29,7 @@ from dray.scheduler.store.core.records import (
     VolumePin,
 )
 from dray.scheduler.store.core.snapshot import VolumeKey
+from dray.scheduler.store.core.usage_records import PortsVerdict
 
 
 class ActionReason(enum.Enum):
@@ -157,7 +158,7 @@ class ForgetTask:
 Action: TypeAlias = CreateTask | StopTask | MoveTask | ForgetTask
 
 Verdict: TypeAlias = (
-    CronVerdict | JobVerdict | NodeVerdict | RolloutVerdict | RunVerdict | VolumePin
+    CronVerdict | JobVerdict | NodeVerdict | PortsVerdict | RolloutVerdict | RunVerdict | VolumePin
 )
 
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-from dray.compose.checks.engine import stop_first_reason
 from dray.model import (
     GLOBAL_KINDS,
     JOB_KINDS,
@@ -57,6 +56,7 @@ from dray.scheduler.planning.reconcile.global_slots import (
 )
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.listening_ports import update_ports_verdict
 from dray.scheduler.planning.reconcile.slots import (
     DesiredSlot,
     UnchangedSlotCheck,
@@ -71,6 +71,7 @@ from dray.scheduler.planning.reconcile.task_limits import (
     surplus_tasks_to_keep,
     task_capacity_bound,
 )
+from dray.scheduler.planning.reconcile.update_order import choose_update_order
 from dray.scheduler.planning.reconcile.updates import (
     UNFINISHED_ROLLOUT_STATES,
     confirm_reports,
@@ -157,6 +158,7 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
     if per_slot:
         plan.start_actions = list(_with_per_slot_pins(plan.start_actions, per_slot))
     _stop_surplus_tasks(context, record, target_record, wanted, plan)
+    plan.verdicts += update_ports_verdict(context, key)
     return plan
 
 
@@ -326,7 +328,7 @@ def _plan_long_running_service(
     if step.wake_at_unix_s is not None:
         context.request_wakeup_at(step.wake_at_unix_s)
     is_back = step.verdict is not None and step.verdict.state is RolloutState.ROLLING_BACK
-    base = _with_update_order(record, base, step, plan, is_rollback=is_back)
+    base = _with_update_order(context, record, base, step, plan, is_rollback=is_back)
     if find_set(context.snapshot, key):  # a member has one identity, so never two tasks
         base = replace(base, update_order=UpdateOrder.STOP_FIRST, has_shared_data=True)
     if step.canary_slots is not None:
@@ -359,6 +361,7 @@ def _plan_long_running_service(
 
 
 def _with_update_order(
+    context: PlanningContext,
     record: ServiceRecord,
     base: DesiredSlot,
     step: RolloutStep,
@@ -370,20 +373,25 @@ def _with_update_order(
     # In the step that decides on a rollback, the failed revision is still the target: a stop-first
     # order would then end the healthy task that a start-first update has kept.
     is_restoring = is_rollback and step.target_service_revision != record.revision
-    base = replace(
-        base,
-        update_order=record.spec.rollback.order if is_restoring else base.update_order,
-        replacement_reason=ActionReason.ROLLED_BACK if is_rollback else ActionReason.NEW_REVISION,
+    if not plan.has_unfinished_rollout:
+        return base
+    key, policy = base.key.service_key, record.spec.update
+    assert step.verdict is not None, key
+    order, reason = choose_update_order(
+        context, key, base.spec or record.spec, is_rollback=is_restoring
     )
-    if (
-        plan.has_unfinished_rollout
-        and base.update_order is UpdateOrder.START_FIRST
-        and (reason := stop_first_reason(record.spec))
-    ):
-        base = replace(base, update_order=UpdateOrder.STOP_FIRST)
-        subject = service_display_name(base.key.service_key)
-        plan.notes.append(StatusNote(subject, f"the update stops old tasks first: {reason}"))
-    return base
+    if reason:
+        message = f"the update stops old tasks first: {reason}"
+        plan.notes.append(StatusNote(service_display_name(key), message))
+    is_only_replica = len(context.assigned_tasks.get(key, {})) == 1
+    return replace(
+        base,
+        update_order=order,
+        replacement_reason=ActionReason.ROLLED_BACK if is_rollback else ActionReason.NEW_REVISION,
+        keeps_old_task=is_only_replica
+        and policy.has_default_order
+        and not (is_restoring or step.verdict.is_proven or step.verdict.canary),
+    )
 
 
 def _plan_canary_slots(
@@ -607,6 +615,7 @@ def _plan_slots(
             may_leave_node=number not in stay,
             has_shared_data=base.has_shared_data,
             replacement_reason=base.replacement_reason,
+            keeps_old_task=base.keeps_old_task,
         )
         plan.add_actions(*plan_slot(context, slot, items))
 

@@ -20,7 +20,15 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass, replace
 
-from dray.model import AttemptState, ServiceKey, ServiceRevision, ServiceSpec, SlotKey, UpdateOrder
+from dray.model import (
+    AttemptState,
+    Health,
+    ServiceKey,
+    ServiceRevision,
+    ServiceSpec,
+    SlotKey,
+    UpdateOrder,
+)
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import is_eligible
 from dray.scheduler.planning.reconcile.actions import (
@@ -72,6 +80,8 @@ class DesiredSlot:
         has_shared_data: Its data is on a network file system, or it is a job or a member of a set:
             a move also obeys `update_order`.
         replacement_reason: The reason given for replacing a task of another revision.
+        keeps_old_task: Its old task stays beside a new one that serves without a health check,
+            because that may still crash and there is no other replica.
     """
 
     key: SlotKey
@@ -87,6 +97,7 @@ class DesiredSlot:
     may_leave_node: bool = True
     has_shared_data: bool = False
     replacement_reason: ActionReason = ActionReason.NEW_REVISION
+    keeps_old_task: bool = False
 
     @property
     def may_run_two_tasks(self) -> bool:
@@ -292,9 +303,10 @@ def _choose_standby_tasks(
     context: PlanningContext, slot: DesiredSlot, keep: AssignedTask, others: list[AssignedTask]
 ) -> list[AssignedTask]:
     """Return the tasks that stay beside the one to keep until it serves."""
-    if slot.is_singleton or context.is_task_serving(keep):
-        return []
     attempt = context.latest_attempt(keep)
+    is_unproven = slot.keeps_old_task and attempt is not None and attempt.health is Health.NONE
+    if slot.is_singleton or (context.is_task_serving(keep) and not is_unproven):
+        return []
     has_completed = attempt is not None and attempt.state is AttemptState.COMPLETED
 
     def may_stay(item: AssignedTask) -> bool:

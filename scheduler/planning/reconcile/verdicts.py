@@ -24,6 +24,7 @@ from dray.scheduler.store.core.keys import (
     assignment_key,
     cron_key,
     job_key,
+    listeners_key,
     node_verdict_key,
     project_key,
     rollout_key,
@@ -39,6 +40,7 @@ from dray.scheduler.store.core.records import (
     RunVerdict,
     VolumePin,
 )
+from dray.scheduler.store.core.usage_records import PortsVerdict
 
 _CLOCK_SKEW_MAX_S: Final = 60.0  # between the clocks of two leaders
 _STANDALONE_RESULT_TTL_S: Final = 86_400.0  # of a run whose service is not deployed
@@ -76,6 +78,8 @@ def _store_key_of_verdict(verdict: Verdict) -> str:
             return job_key(verdict.slot)
         case NodeVerdict():
             return node_verdict_key(verdict.node_id)
+        case PortsVerdict():
+            return listeners_key(verdict.service)
         case RolloutVerdict():
             return rollout_key(verdict.service)
         case RunVerdict():
@@ -117,6 +121,9 @@ def _obsolete_rollouts_and_results(context: PlanningContext) -> Iterable[Verdict
     for key, rollout in sorted(context.snapshot.rollouts.items()):
         if key not in services and key.project not in unreadable:
             yield DeleteVerdict(rollout, _SUBJECT_DELETED_REASON)
+    for key in sorted(context.snapshot.port_verdicts.keys() - services.keys()):
+        if key.project not in unreadable:
+            yield DeleteVerdict(context.snapshot.port_verdicts[key], _SUBJECT_DELETED_REASON)
     for slot, verdict in sorted(context.snapshot.job_verdicts.items()):
         if slot.service_key not in services and slot.project not in unreadable:
             yield DeleteVerdict(verdict, _SUBJECT_DELETED_REASON)

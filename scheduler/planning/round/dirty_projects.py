@@ -291,6 +291,7 @@ def _projects_changed_in_store(before: Snapshot, after: Snapshot) -> set[str]:
     services = (
         *differing_keys(before.services, after.services),
         *differing_keys(before.rollouts, after.rollouts),
+        *differing_keys(before.port_verdicts, after.port_verdicts),
         *differing_keys(before.cron_verdicts, after.cron_verdicts),
     )
     projects = set(differing_keys(before.projects, after.projects))

@@ -28,7 +28,7 @@ from dray.names import NodeId, RequestId, SchedulerId
 from dray.scheduler.store.core import records
 from dray.scheduler.store.core.alert_records import AlertTargetRecord, ProblemLog
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.core.usage_records import UsageRecord
+from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
 from dray.views import Silence, Upgrade, User
@@ -119,6 +119,7 @@ class KeyKind(enum.Enum):
     CRON = "status/cron", 2, records.CronVerdict, "cron_verdicts", ServiceKey
     SCALING = "status/scaling", 2, records.ScalingVerdict, "scalings", ServiceKey
     USAGE = "status/usage", 2, UsageRecord, "usage", ServiceKey
+    LISTENERS = "status/listeners", 2, PortsVerdict, "port_verdicts", ServiceKey
     RUN = "status/runs", 3, records.RunVerdict, "run_verdicts", _parse_numbered
     EVENT = "events", 1, records.EventBatch, "events", int, attrgetter("events")
     AUTHORITY = "authority", 0, records.AuthorityRecord, "authority"
@@ -331,6 +332,11 @@ def cron_key(service: ServiceKey) -> str:
 def scaling_key(service: ServiceKey) -> str:
     """Return the key of the `ScalingVerdict` of a service that is scaled automatically."""
     return _build_key(KeyKind.SCALING, (service.project, service.service))
+
+
+def listeners_key(service: ServiceKey) -> str:
+    """Return the key of a service's `PortsVerdict`."""
+    return _build_key(KeyKind.LISTENERS, (service.project, service.service))
 
 
 def usage_key(service: ServiceKey) -> str:

@@ -51,7 +51,7 @@ from dray.scheduler.store.core.records import (
     TokenRecord,
     VolumePin,
 )
-from dray.scheduler.store.core.usage_records import UsageRecord
+from dray.scheduler.store.core.usage_records import PortsVerdict, UsageRecord
 from dray.scheduler.store.core.volume_records import BackupStatus, BackupTargetRecord
 from dray.scheduler.store.core.web_records import WebRecord, WebSessionRecord
 from dray.views import Silence, Upgrade, User
@@ -101,6 +101,7 @@ class Snapshot:
         node_verdicts: The leader's records of nodes that are down or removed.
         scalings: The decisions of automatic scaling; `services` has their numbers already.
         usage: The measured history of services.
+        port_verdicts: What the tasks of services were seen to listen on.
         drains: The slots that each drained node had, and that were not failing; see `drain_key`.
         cron_verdicts: The progress of jobs' schedules.
         run_verdicts: The results of jobs' last runs, by job and number.
@@ -182,6 +183,7 @@ class Snapshot:
     web_sessions: Mapping[str, WebSessionRecord] = field(default_factory=dict)
     usage: Mapping[ServiceKey, UsageRecord] = field(default_factory=dict)
     drains: Mapping[NodeId, frozenset[str]] = field(default_factory=dict)
+    port_verdicts: Mapping[ServiceKey, PortsVerdict] = field(default_factory=dict)
     mod_revisions: Mapping[str, StoreRevision] = field(default_factory=dict)
     damaged: Mapping[str, str] = field(default_factory=dict)
 

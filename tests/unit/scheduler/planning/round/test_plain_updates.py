@@ -1,0 +1,190 @@
+"""Updates of services without a health check or `deploy:`, with the nodes' real port check."""
+
+from dataclasses import replace
+
+import pytest
+
+from dray.model import (
+    AttemptState,
+    Mount,
+    MountKind,
+    NodeCondition,
+    NodeUsage,
+    ProjectSpec,
+    ServiceExtensions,
+    TaskUsage,
+    UpdatePolicy,
+)
+from dray.node.agent.core.port_check import PortObservation, check_ports
+from dray.node.agent.core.task import TaskState, build_attempt_report
+from dray.node.core.listeners import Listeners
+from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, StoreVerdict
+from dray.scheduler.planning.reconcile.listening_ports import build_spec_entry
+from dray.scheduler.planning.round.plan import plan_round
+from dray.scheduler.planning.round.transactions import step_batches
+from dray.scheduler.store.core.records import RolloutVerdict
+from dray.scheduler.store.core.usage_records import PortsVerdict
+from dray.views import RolloutState
+from tests.support.builders import EPOCH, a_key, a_record, a_service, a_slot
+from tests.unit.scheduler.planning.round.leader import ROOM, Leader, stored
+
+PLAIN = UpdatePolicy(prefers_rollback=True, has_default_order=True, has_default_monitor=True)
+STEP_S = 0.25
+
+
+def listen_after(delay_s, port=80):
+    """Return a program, which gives the ports of a task at an age; None: it has crashed."""
+    return lambda task, age_s: {port} if age_s >= delay_s else set()
+
+
+class PlainService(Leader):
+    """One service whose image exposes port 80, planned four times a second."""
+
+    def __init__(self, program, replicas=1, node=None, **spec):
+        super().__init__(2, ROOM, ProjectSpec("shop"))
+        self.spec = replace(
+            a_service().scaled(replicas), **{"update": PLAIN, "rollback": PLAIN, **spec}
+        )
+        self.node, self.now_s, self.states, self.programs = node or {}, 1_000.0, {}, {}
+        self.deploy(program, 40)
+
+    def deploy(self, program, duration_s):
+        """Run a new release for a while, and return the state of its rollout."""
+        revision = len(self.programs) + 1
+        self.programs[revision], self.server_counts, self.task_counts = program, [], []
+        self.ask(
+            a_record(
+                replace(self.spec, task=replace(self.spec.task, force=revision)), revision=revision
+            )
+        )
+        for _ in range(round(duration_s / STEP_S)):
+            self.now_s += STEP_S
+            self._plan({task.task_id: self._report(task) for task in self.tasks()})
+        self.rollout = self.snapshot.rollouts.get(a_key())
+        return self.rollout and self.rollout.state
+
+    def _report(self, task):
+        new = TaskState(
+            task.task_id, task.slot, state=AttemptState.RUNNING, started_unix_s=self.now_s
+        )
+        state = self.states.get(task.task_id, new)
+        age_s = self.now_s - state.started_unix_s
+        ports = self.programs[task.service_revision](task, age_s)
+        entry = build_spec_entry(
+            self.snapshot, self.snapshot.service_revision(a_key(), task.service_revision)
+        )
+        if task.stop or ports is None:
+            state = replace(state, state=AttemptState.STOPPED if task.stop else AttemptState.FAILED)
+        elif entry.expected_ports is not None:
+            seen = PortObservation(Listeners(frozenset(ports)), frozenset({80}), age_s, age_s)
+            state = replace(state, ports=check_ports(state.ports, entry, seen))
+        self.states[task.task_id] = state
+        return build_attempt_report(state)
+
+    def _plan(self, attempts):
+        self.server_counts.append(
+            sum(bool(a.ports and a.ports.is_server) for a in attempts.values())
+        )
+        self.task_counts.append(len(attempts))
+        nodes = {
+            key: NodeObservation(
+                NodeCondition.READY, 0, info, has_reported_all_volumes=True, **self.node
+            )
+            for key, info in self.infos.items()
+        }
+        usage = {key: TaskUsage(key, memory_bytes=600) for key in attempts}
+        observed = ObservedState(nodes, attempts, usage=usage)
+        planned = plan_round(
+            self.snapshot, observed, self.fleet, epoch=EPOCH, now_unix_s=self.now_s, ids=self.ids
+        )
+        fields = {"assignments": dict(self.snapshot.assignments)}
+        for batch in step_batches(self.snapshot, planned.steps, EPOCH):
+            fields["assignments"] |= {item.node_id: stored(item) for item in batch.assignments}
+        for change in planned.plan.verdicts:
+            if name := {RolloutVerdict: "rollouts", PortsVerdict: "port_verdicts"}.get(
+                type(change.verdict)
+            ):
+                fields[name] = {a_key(): change.verdict} if isinstance(change, StoreVerdict) else {}
+        self.snapshot = replace(self.snapshot, **fields)
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_a_slow_server_keeps_all_its_replicas_listening_during_an_update(replicas):
+    """The new release is slower than any standby would be."""
+    service = PlainService(listen_after(1), replicas)
+    assert service.deploy(listen_after(30), 110) is RolloutState.COMPLETED
+    assert min(service.server_counts) == service.task_counts[-1] == replicas
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_a_release_on_the_wrong_port_is_rolled_back_without_stopping_an_old_task(replicas):
+    """The message names the port that it has instead."""
+    service = PlainService(listen_after(1), replicas)
+    before = service.tasks()
+    assert service.deploy(listen_after(1, 8080), 80) is RolloutState.ROLLED_BACK
+    assert "it listens on port 8080" in service.rollout.message
+    assert service.tasks() == before
+
+
+@pytest.mark.parametrize(("replicas", "kept"), [(1, 1), (2, 1), (3, 2), (20, 14)])
+def test_a_release_that_crashes_within_monitor_leaves_old_replicas(replicas, kept):
+    """It listens before it crashes."""
+    service = PlainService(listen_after(0), replicas)
+    before = set(service.tasks())
+    assert (
+        service.deploy(lambda _, age_s: {80} if age_s < 4 else None, 30) is RolloutState.ROLLED_BACK
+    )
+    assert len(before.intersection(service.tasks())) == kept
+
+
+@pytest.mark.parametrize(("is_default", "state"), [(True, "COMPLETED"), (False, "RUNNING")])
+def test_only_an_explicit_monitor_is_waited_for_twice(is_default, state):
+    """The first new task always outlives it."""
+    service = PlainService(
+        listen_after(0), 3, update=replace(PLAIN, has_default_monitor=is_default)
+    )
+    assert service.deploy(listen_after(0), 9).name == state
+
+
+def with_mount(mount):
+    """Return the default task with a mount."""
+    task = a_service().task
+    return replace(task, container=replace(task.container, mounts=(mount,)))
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        pytest.param({"program": lambda *_: set()}, id="worker"),
+        pytest.param({"update": UpdatePolicy()}, id="explicit order"),
+        pytest.param({"dray": ServiceExtensions(skips_port_check=True)}, id="switched off"),
+        pytest.param({"dray": ServiceExtensions(singleton=True)}, id="singleton"),
+        pytest.param(
+            {"task": with_mount(Mount(kind=MountKind.BIND, source="/srv/data", target="/data"))},
+            id="directory",
+        ),
+        pytest.param({"node": {"anonymous_volumes": {a_slot(): 1.0}}}, id="volume of the image"),
+        pytest.param(
+            {"node": {"usage": NodeUsage(memory_bytes=700, memory_total_bytes=1_000)}}, id="memory"
+        ),
+    ],
+)
+def test_the_old_task_stops_first_where_two_could_do_harm(options):
+    """No two tasks are ever assigned."""
+    service = PlainService(**{"program": listen_after(0), **options})
+    assert service.deploy(service.programs[1], 15) is RolloutState.COMPLETED
+    assert max(service.task_counts) == 1
+
+
+def test_standbys_that_wait_for_a_lock_do_not_hold_up_an_update():
+    """The oldest running task has the lock, and only that one listens."""
+    queue = {}
+
+    def listen_with_lock(task, _):
+        queue[task.task_id] = not task.stop
+        return {80} if next(filter(queue.get, queue), None) == task.task_id else set()
+
+    service = PlainService(listen_with_lock, 3)
+    assert service.deploy(listen_with_lock, 90) is RolloutState.COMPLETED
+    assert service.deploy(listen_after(0, 8080), 250) is RolloutState.ROLLED_BACK
+    assert service.server_counts[-1] == 1
