@@ -6,6 +6,7 @@ import json
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from dray.cli.views.ingress import format_latency
 from dray.cli.views.log_lines import LogLineDecoder
 from dray.cli.views.text import format_size, format_timestamp
 
@@ -75,7 +76,7 @@ class AccessLogFormatter:
     def _format_request(self, record: dict[str, Any], request: dict[str, Any]) -> str:
         scheme = "https" if "tls" in request else "http"
         host, uri = str(request["host"]).lower().partition(":")[0], str(request["uri"])
-        status, took_ms = int(record["status"]) or 200, 1000 * float(record["duration"])
+        status, took_s = int(record["status"]) or 200, float(record["duration"])
         self.has_seen_request = True
         path = uri.partition("?")[0]
         if _is_forwarded_https(record) and find_matching_route(self._routes, "https", host, path):
@@ -93,7 +94,7 @@ class AccessLogFormatter:
             str(request["method"]),
             f"{scheme}://{host}{uri}",
             str(status),
-            f"{took_ms:.3g} ms" if took_ms < 1000 else f"{took_ms / 1000:.3g} s",
+            format_latency(took_s),
             format_size(int(record["size"])),
             f"{service} {upstream_slot}".rstrip(),
         )

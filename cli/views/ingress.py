@@ -78,11 +78,23 @@ class IngressView:
         }
 
 
+def _format_significant(number: float, digits: int = 3) -> str:
+    """Round a number's fraction to so many significant digits; a large one gets no exponent."""
+    return f"{number:.0f}" if number >= 10 ** (digits - 1) else f"{number:.{digits}g}"
+
+
+def format_latency(seconds: float) -> str:
+    """Format the duration of a request: "42.1 ms", "1.5 s"."""
+    if seconds < 1:
+        return f"{_format_significant(1000 * seconds)} ms"
+    return f"{_format_significant(seconds)} s"
+
+
 def _format_traffic_cells(traffic: RouteTraffic | None) -> tuple[str, str, str]:
     """Return the request rate, the error rate and the 95th percentile latency."""
     if traffic is None or not traffic.requests_per_s:
         return ("", "", "") if traffic is None else ("0/s", "", "")
     per_s = traffic.requests_per_s
-    failed = f"{100 * traffic.errors_per_s / per_s:.2g} %" if traffic.errors_per_s else ""
-    took = f"{1000 * traffic.p95_s:.3g} ms" if traffic.p95_s < 1 else f"{traffic.p95_s:.3g} s"
-    return f"{per_s:.3g}/s" if per_s < 1000 else f"{per_s:.0f}/s", failed, took
+    percent = _format_significant(100 * traffic.errors_per_s / per_s, 2)
+    failed = f"{percent} %" if traffic.errors_per_s else ""
+    return f"{_format_significant(per_s)}/s", failed, format_latency(traffic.p95_s)

@@ -873,6 +873,8 @@ class IngressTarget:
         wait_s: How long a request waits for a container that accepts a connection, seconds, at most
             300. 0: 10.
         digest: Identifies all routes of the service; the node returns it in `IngressReport`.
+        is_stopped: The service is stopped: requests get the route's 503 page at once, and are not
+            counted.
     """
 
     service: ServiceKey
@@ -880,6 +882,7 @@ class IngressTarget:
     route: IngressRoute
     wait_s: int = 0
     digest: bytes = b""
+    is_stopped: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,6 +48,8 @@ class IngressRoute:
         compress: Compress responses for clients that accept it.
         grpc: The service speaks HTTP/2 in clear text, as servers of gRPC do.
         shared_with: Patterns of the other projects that may add routes below it.
+        unavailable_page: HTML of the 503 response while the service is stopped or accepts no
+            connections; empty: a plain page.
     """
 
     host: str
@@ -65,6 +67,7 @@ class IngressRoute:
     compress: bool = False
     grpc: bool = False
     shared_with: tuple[str, ...] = ()
+    unavailable_page: str = ""
 
     @property
     def url(self) -> str:

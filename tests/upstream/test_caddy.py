@@ -28,6 +28,7 @@ from tests.integration.node.test_caddy_certificates import *  # noqa: F403
 from tests.integration.node.test_caddy_forwarding import *  # noqa: F403
 from tests.integration.node.test_caddy_isolation import *  # noqa: F403
 from tests.integration.node.test_caddy_retries import *  # noqa: F403
+from tests.integration.node.test_caddy_unavailable import *  # noqa: F403
 from tests.lab import upstream
 from tests.lab.ports import free_port
 from tests.support.fakes.dns_upstream import Manner, an_upstream

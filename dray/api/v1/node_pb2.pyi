@@ -1742,6 +1742,7 @@ class IngressTarget(_message.Message):
     ROUTE_FIELD_NUMBER: _builtins.int
     WAIT_S_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
+    IS_STOPPED_FIELD_NUMBER: _builtins.int
     vip: _builtins.str
     """Its virtual IP; empty: it has none."""
     wait_s: _builtins.int
@@ -1750,6 +1751,8 @@ class IngressTarget(_message.Message):
     """
     digest: _builtins.bytes
     """Identifies all routes of the service; the node returns it in `IngressReport`."""
+    is_stopped: _builtins.bool
+    """The service is stopped: requests get the route's 503 page at once, and are not counted."""
     @_builtins.property
     def service(self) -> _state_pb2.ServiceKey:
         """The service."""
@@ -1766,10 +1769,11 @@ class IngressTarget(_message.Message):
         route: _spec_pb2.IngressRoute | None = ...,
         wait_s: _builtins.int = ...,
         digest: _builtins.bytes = ...,
+        is_stopped: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route", "service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "route", b"route", "service", b"service", "vip", b"vip", "wait_s", b"wait_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "is_stopped", b"is_stopped", "route", b"route", "service", b"service", "vip", b"vip", "wait_s", b"wait_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1459,6 +1459,7 @@ class IngressRoute(_message.Message):
     COMPRESS_FIELD_NUMBER: _builtins.int
     GRPC_FIELD_NUMBER: _builtins.int
     SHARED_WITH_FIELD_NUMBER: _builtins.int
+    UNAVAILABLE_PAGE_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     """Host name, in lower case; "*.example.com" stands for every name one label longer."""
     port: _builtins.int
@@ -1481,6 +1482,10 @@ class IngressRoute(_message.Message):
     """Answers are compressed for clients that can take it."""
     grpc: _builtins.bool
     """The service speaks HTTP/2 in clear text, as servers of gRPC do."""
+    unavailable_page: _builtins.str
+    """HTML of the 503 response while the service is stopped or accepts no connections, at most
+    32 KiB; empty: a plain page.
+    """
     @_builtins.property
     def redirect_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Further host names, which send clients to `host`, at most 64."""
@@ -1515,10 +1520,11 @@ class IngressRoute(_message.Message):
         compress: _builtins.bool = ...,
         grpc: _builtins.bool = ...,
         shared_with: _abc.Iterable[_builtins.str] | None = ...,
+        unavailable_page: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body_bytes_max", b"body_bytes_max", "certificate", b"certificate", "compress", b"compress", "grpc", b"grpc", "headers", b"headers", "host", b"host", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "scheme", b"scheme", "shared_with", b"shared_with", "sticky", b"sticky", "strip_path", b"strip_path", "timeout_s", b"timeout_s", "users", b"users"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body_bytes_max", b"body_bytes_max", "certificate", b"certificate", "compress", b"compress", "grpc", b"grpc", "headers", b"headers", "host", b"host", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "scheme", b"scheme", "shared_with", b"shared_with", "sticky", b"sticky", "strip_path", b"strip_path", "timeout_s", b"timeout_s", "unavailable_page", b"unavailable_page", "users", b"users"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

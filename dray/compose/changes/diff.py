@@ -495,7 +495,9 @@ def _format_route(route: IngressRoute) -> str:
         (name, f"#{hashlib.sha256(password.encode()).hexdigest()[:6]}")
         for name, password in route.users
     )
-    route = dataclasses.replace(route, users=users)
+    page = route.unavailable_page.encode()
+    summary = f"{len(page)} bytes #{hashlib.sha256(page).hexdigest()[:6]}" if page else ""
+    route = dataclasses.replace(route, users=users, unavailable_page=summary)
     options = ", ".join(
         f"{_COMPOSE_KEYS_BY_ROUTE_FIELD.get(name, name)}: {_format_field(name, value)}"
         for name, value in dataclasses.asdict(route).items()

@@ -24,6 +24,8 @@ _BCRYPT_HASH_PATTERN: Final = re.compile(r"\$2[aby]\$(0[4-9]|1[0-4])\$[./A-Za-z0
 _HEADER_NAME_PATTERN: Final = re.compile(r"[A-Za-z0-9-]{1,64}")
 _HEADER_VALUE_PATTERN: Final = re.compile(r"[ -z|~]{0,4096}")  # ASCII without braces
 _TIMEOUT_S_MAX: Final = 86_400.0
+_PAGE_BYTES_MAX: Final = 32_768
+_FILE_NAME_PATTERN: Final = re.compile(r"[^\s<]+\.html?")
 
 _T = TypeVar("_T", bound=Hashable)
 
@@ -86,7 +88,7 @@ def route_problem(route: IngressRoute) -> tuple[str, str] | None:
 def _route_option_problem(route: IngressRoute) -> tuple[str, str] | None:
     """Return the message and hint for a route's invalid option, or None.
 
-    Caddy expands placeholders in braces, even to file contents, so no value may contain any.
+    Caddy expands placeholders in braces, even to file contents, so no header may contain any.
     """
     if route.redirect_from and route.host[0] == "*":
         return "redirect_from needs one name to redirect to", "write the host without *."
@@ -104,6 +106,15 @@ def _route_option_problem(route: IngressRoute) -> tuple[str, str] | None:
             return f"{name!r} is not a header, or has an invalid value", ""
     if not (route.body_bytes_max >= 0 and 0 <= route.timeout_s <= _TIMEOUT_S_MAX):
         return "body_max or timeout is out of range", f"the maximum timeout is {_TIMEOUT_S_MAX:g} s"
+    return _find_page_problem(route.unavailable_page)
+
+
+def _find_page_problem(page: str) -> tuple[str, str] | None:
+    if (size := len(page.encode(errors="replace"))) > _PAGE_BYTES_MAX:
+        message = f"unavailable_page has {size} bytes; the limit is {_PAGE_BYTES_MAX}"
+        return message, "load images and fonts from another host"
+    if _FILE_NAME_PATTERN.fullmatch(page):
+        return "unavailable_page takes HTML, not a file name", "write the page as a YAML block"
     return None
 
 

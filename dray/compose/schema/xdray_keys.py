@@ -319,6 +319,11 @@ INGRESS_KEYS: Final = (
         "grpc", XDrayValueKind.BOOLEAN, "The service speaks HTTP/2 without TLS, like gRPC servers."
     ),
     KeySpec(
+        "unavailable_page",
+        XDrayValueKind.STRING,
+        "HTML of the 503 page, shown while the service is stopped or accepts no connections.",
+    ),
+    KeySpec(
         "shared_with",
         XDrayValueKind.STRING_LIST,
         "Other projects that may add routes below this one: names, or patterns such as `shop-*`.",

@@ -10,11 +10,11 @@ from typing import IO, Final
 
 from dray.clock import Clock, sleep_in_step
 from dray.cluster.ingress import FOLDER, REQUESTS
-from dray.cluster.node_messages import IngressConfig, RequestReport
+from dray.cluster.node_messages import IngressConfig
 from dray.model import FactView, RouteRequests, ServiceKey
 from dray.names import TaskId
 from dray.node.daemon.node import Feature, Node
-from dray.node.features.ingress.core.requests import RequestCounter
+from dray.node.features.ingress.core.requests import RequestCounter, split_into_reports
 from dray.node.features.ingress.proxy import ProxyConfigurator
 from dray.node.features.ingress.web_server import WebServerRunner
 from dray.node.session.reports import SendToLeader
@@ -87,7 +87,8 @@ class AccessLogTailer:
             known = set(map(id, sent or ()))  # a count that changes is another object
             changed = tuple(counts for counts in current if id(counts) not in known)
             if sent is None or changed:
-                await send(RequestReport(changed))
+                for report in split_into_reports(changed):
+                    await send(report)
             sent = current
             await sleep_in_step(self._clock, REQUEST_REPORT_INTERVAL_S)
 

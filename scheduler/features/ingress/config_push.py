@@ -19,6 +19,7 @@ from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.state.core.ingress.routes import (
     certificates_within_size_limit,
     ingress_targets,
+    list_open_route_problems,
     select_served_keys,
 )
 from dray.scheduler.store.core.records import IngressKey
@@ -87,6 +88,7 @@ def _has_same_ingress_inputs(one: Snapshot, other: Snapshot) -> bool:
         and one.ingress_keys is other.ingress_keys
         and one.projects is other.projects
         and one.web is other.web
+        and list_open_route_problems(one) == list_open_route_problems(other)
     )
 
 

@@ -21,6 +21,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import acme_settings, route_statuses
 from dray.scheduler.state.core.ingress.status import certificate_statuses
+from dray.scheduler.state.core.route_failures import list_route_symptoms
 from dray.scheduler.state.core.symptoms import Checks
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.records import IngressKey
@@ -107,7 +108,13 @@ def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
 
 
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
-    return {"certificates": partial(list_certificate_symptoms, state.snapshot, state.now_unix_s)}
+    routes = {
+        f"routes of {key.project}/{key.service}": partial(list_route_symptoms, state, key)
+        for key, record in state.snapshot.services.items()
+        if record.spec.dray.ingress
+    }
+    certificates = partial(list_certificate_symptoms, state.snapshot, state.now_unix_s)
+    return {"certificates": certificates, **routes}
 
 
 INGRESS: Final = Feature(

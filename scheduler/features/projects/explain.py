@@ -21,6 +21,7 @@ from dray.scheduler.features.projects.jobs import job_view
 from dray.scheduler.features.usage.core.explanation import advise_on_resources, explain_nodes
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.lookup import find_service
+from dray.scheduler.state.core.route_failures import describe_failing_routes
 from dray.scheduler.state.environment import HandlerResult
 from dray.views import (
     ExplainServiceResponse,
@@ -62,7 +63,8 @@ class ExplainHandler(Handlers):
         )
         shared_nodes = list_set_problems(state, key, self._environment.ids)
         unprotected = list_volume_problems(state.snapshot, key)
-        service = replace(service, problems=(*service.problems, *shared_nodes, *unprotected))
+        notes = (*describe_failing_routes(state, key), *shared_nodes, *unprotected)
+        service = replace(service, problems=(*service.problems, *notes))
         planned = await self._app.previews.preview_plan(state.leader_state, state.snapshot, key)
         pending = planned.unplaced or _pending_explanations(tasks)
         troubled = [task for task in tasks if _is_failing(task)][:RESTARTING_TASKS_MAX]

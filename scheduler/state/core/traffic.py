@@ -34,6 +34,11 @@ class RequestStats:
     silent_errors: int = 0
     client_errors: int = 0
 
+    @property
+    def failures(self) -> int:
+        """The requests that failed, with or without a status of 5xx."""
+        return self.errors + self.silent_errors
+
     def plus(self, other: RequestStats, sign: int = 1) -> RequestStats:
         """Return the sum, or with the sign -1 the difference."""
         pairs = zip(self.duration_buckets, other.duration_buckets, strict=False)
@@ -65,11 +70,13 @@ class TrafficRates:
         routes: By service and URL.
         tasks: Request counts by the task that served them.
         window_s: The length of the window; 0: no data yet.
+        latest: For each of `routes`, its last `BUCKET_WIDTH_S` with requests.
     """
 
     routes: Mapping[RouteKey, RequestStats] = field(default_factory=dict)
     tasks: Mapping[TaskId, int] = field(default_factory=dict)
     window_s: float = 0.0
+    latest: Mapping[RouteKey, RequestStats] = field(default_factory=dict)
 
     def per_second(self, count: int) -> float:
         """Convert a request count to requests per second."""
@@ -128,11 +135,10 @@ class TrafficAggregator:
             known[route.url, route.task_id] = total
             _evict_oldest(known, TRACKED_ENTRIES_MAX)
             delta = total.plus(before, -1) if total.requests >= before.requests else total
-            if not is_first:
+            if delta.requests and not is_first:
                 self._add_to_bucket(route, delta, now_s)
             if route.task_id is not None:
-                errors = delta.errors + delta.silent_errors
-                counts = RequestCounts(delta.requests, errors, delta.client_errors)
+                counts = RequestCounts(delta.requests, delta.failures, delta.client_errors)
                 self._add_to_totals(route.service, route.task_id, counts)
 
     def resolve_revisions(self, find: Callable[[TaskId], AssignedTask | None]) -> None:
@@ -165,13 +171,16 @@ class TrafficAggregator:
         while self._buckets and now_s - self._buckets[0].started_s > RATE_WINDOW_S:
             self._buckets.popleft()
         routes: dict[RouteKey, RequestStats] = {}
+        latest: dict[RouteKey, RequestStats] = {}
         tasks: Counter[TaskId] = Counter()
         for bucket in self._buckets:
             tasks.update(bucket.tasks)
+            latest.update(bucket.routes)
             for key, tally in bucket.routes.items():
                 routes[key] = routes[key].plus(tally) if key in routes else tally
         passed_s = min(max(BUCKET_WIDTH_S, now_s - self._first_report_at_s), RATE_WINDOW_S)
-        self._cached_rates, self._rates_computed_at_s = TrafficRates(routes, tasks, passed_s), now_s
+        self._cached_rates = TrafficRates(routes, tasks, passed_s, latest)
+        self._rates_computed_at_s = now_s
         return self._cached_rates
 
     def forget_node(self, node_id: NodeId) -> None:

@@ -35,6 +35,7 @@ def services(count, routes, **options):
     [
         (201, 50, {"scheme": HTTP}, "10050 routes"),
         (35, 1, {"scheme": HTTP, "headers": HEADERS}, "bytes of routes"),
+        (44, 1, {"scheme": HTTP, "unavailable_page": "é" * 16_000}, "bytes of routes"),
         (17, 50, {}, "bytes of certificates"),
     ],
 )

@@ -103,6 +103,6 @@ async def test_each_service_has_its_own_waiting_time(
     config = IngressConfig((*one_route(port, 300).targets, *one_route(port, 1, path="/x").targets))
     async with run_proxy(caddy_program, config, tmp_path, ADDRESSES[:1]) as proxy:
         patient = asyncio.create_task(send_request(proxy.ports["http"], "http://b.test/"))
-        assert (await send_request(proxy.ports["http"], "http://b.test/x")).status == 502
+        assert (await send_request(proxy.ports["http"], "http://b.test/x")).status == 503
         async with Replica(ADDRESSES[0], port):
             assert (await patient).status == 200

@@ -36,6 +36,13 @@ def test_routes_are_shown_with_their_traffic() -> None:
     assert [each["requests_per_s"] for each in shown] == [12.34, 0.0, None, None]
 
 
+def test_figures_that_round_up_have_no_exponent() -> None:
+    """Such as an error rate of 100 %."""
+    route = RouteStatus(WEB, ROUTES[0].route, traffic=RouteTraffic(999.9, 999.9, 0.9999))
+    [row] = IngressView(GetIngressResponse(routes=(route,)), 0.0).table().rows
+    assert row[2:5] == ("1000/s", "100 %", "1000 ms")
+
+
 @pytest.mark.parametrize(
     ("asked", "number"),
     [

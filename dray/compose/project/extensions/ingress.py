@@ -86,6 +86,7 @@ def _convert_route(cursor: ConfigCursor) -> IngressRoute | None:
         cursor.child("compress").as_bool(),
         cursor.child("grpc").as_bool(),
         cursor.child("shared_with").as_strings(),
+        cursor.child("unavailable_page").as_str(),
     )
 
 

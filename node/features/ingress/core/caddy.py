@@ -25,6 +25,7 @@ from dray.node.features.ingress.core.requests import (
     SAMPLING_THRESHOLD_PER_S,
     route_log_tag,
 )
+from dray.node.features.ingress.core.unavailable import build_unavailable_handler
 from dray.node.features.ingress.core.upstreams import (
     CLIENT_SCHEME,
     FORWARDED_HEADERS,
@@ -46,6 +47,7 @@ DNS_REFRESH_MIN_MS: Final = 250
 DNS_REFRESH_MAX_MS: Final = 1_000
 SHARED_HANDLER_ROUTES_MIN: Final = 100  # routes without options, on one port, that share a handler
 DEFAULT_WAIT_S: Final = 10  # for a container, where the leader names no time
+_JSON_INTEGER_MAX: Final = 2**53  # Caddy reads its configuration's numbers as floats
 _SAME_HOST_BY_HTTPS: Final = "https://{http.request.host}"
 _ACCESS_LOGGER_NAME: Final = "http.log.access"  # Caddy's name for its access log
 # The latency (empty without a response), the gRPC status if any, and the upstream address.
@@ -290,7 +292,8 @@ def _build_middleware_handlers(route: IngressRoute) -> list[Json]:
         basic = {"hash": {"algorithm": "bcrypt"}, "accounts": accounts, "hash_cache": {}}
         handlers.append({"handler": "authentication", "providers": {"http_basic": basic}})
     if route.body_bytes_max:
-        handlers.append({"handler": "request_body", "max_size": route.body_bytes_max})
+        size_bytes = min(route.body_bytes_max, _JSON_INTEGER_MAX)
+        handlers.append({"handler": "request_body", "max_size": size_bytes})
     if route.compress:
         encodings: Json = {"zstd": {}, "gzip": {}}
         handlers.append({"handler": "encode", "encodings": encodings, "prefer": [*encodings]})
@@ -311,7 +314,7 @@ def _build_routes(
     Each proxy handler adds a millisecond to every reload. With many routes, those without options
     share one handler per waiting time: they set variables, which the last routes read.
     """
-    optionless = [target for target in targets if target.vip and not _has_options(target.route)]
+    optionless = [target for target in targets if target.vip and not _needs_own_handler(target)]
     shared = optionless if len(optionless) >= SHARED_HANDLER_ROUTES_MIN else []
     shared_ids = set(map(id, shared))
     routes = [*before]
@@ -354,9 +357,10 @@ def _build_shared_route(wait_s: int, proxy: ProxySettings) -> Json:
     }
 
 
-def _has_options(route: IngressRoute) -> bool:
-    """Return whether a route has a handler of its own."""
-    return bool(_build_middleware_handlers(route) or route.sticky or route.grpc or route.timeout_s)
+def _needs_own_handler(target: IngressTarget) -> bool:
+    route = target.route
+    options = (route.sticky, route.grpc, route.timeout_s, route.unavailable_page)
+    return target.is_stopped or any(options) or bool(_build_middleware_handlers(route))
 
 
 def _build_route_matcher(route: IngressRoute) -> Json:
@@ -388,6 +392,9 @@ def _log_tag_handler(tag: str) -> Json:
 def _build_own_handlers(target: IngressTarget, proxy: ProxySettings) -> list[Json]:
     """Return the handlers of a route that shares none."""
     route, service = target.route, target.service
+    if target.is_stopped:  # without the log tag: maintenance is not counted as failure
+        page = build_unavailable_handler(route.unavailable_page)
+        return [*_build_middleware_handlers(route), page]
     upstream = Upstream(
         _upstream_dns_name(target),
         str(route.port),
@@ -397,6 +404,7 @@ def _build_own_handlers(target: IngressTarget, proxy: ProxySettings) -> list[Jso
         is_grpc=route.grpc,
         response_timeout_s=route.timeout_s,
         socket_path=proxy.web_socket_path if service == WEB_SERVICE else "",
+        unavailable_page=route.unavailable_page,
     )
     return [
         _log_tag_handler(route_log_tag(target)),

@@ -10,16 +10,18 @@ from __future__ import annotations
 import enum
 import json
 from bisect import bisect_left
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from dray.cluster.node_messages import IngressTarget
+from dray.cluster.node_messages import IngressTarget, RequestReport
 from dray.model import DURATIONS_S, RouteRequests, ServiceKey
 from dray.names import TaskId
 
 SAMPLING_THRESHOLD_PER_S: Final = 500
 SAMPLE_EVERY_NTH: Final = 20
 COUNTER_ENTRIES_MAX: Final = 10_000  # (route, task) pairs; the least recently used are evicted
+REPORT_BYTES_MAX: Final = 3_500_000  # a message has at most 4 MiB
+_ENTRY_BYTES_MAX: Final = 300  # without the URL
 
 # UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS
 _GRPC_SERVER_FAULTS: Final = frozenset({"2", "4", "12", "13", "14", "15"})
@@ -54,6 +56,19 @@ def route_log_tag(target: IngressTarget) -> str:
     """Return how a route is named in the log of requests, as Caddy's configuration has it."""
     service = target.service
     return f"{service.project}/{service.service} {target.route.url}"
+
+
+def split_into_reports(counts: Iterable[RouteRequests]) -> Iterator[RequestReport]:
+    """Yield at least one report; each fits in a message, however long the routes' paths are."""
+    batch: list[RouteRequests] = []
+    size_bytes = 0
+    for entry in counts:
+        if size_bytes >= REPORT_BYTES_MAX:
+            yield RequestReport(tuple(batch))
+            batch, size_bytes = [], 0
+        batch.append(entry)
+        size_bytes += _ENTRY_BYTES_MAX + len(entry.url)
+    yield RequestReport(tuple(batch))
 
 
 class RequestCounter:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any, Final, TypeAlias
 
 from dray.cluster.node_messages import IngressConfig
+from dray.node.features.ingress.core.unavailable import build_unavailable_handler
 
 Json: TypeAlias = dict[str, Any]
 
@@ -81,6 +82,7 @@ class Upstream:
         is_grpc: The containers speak HTTP/2 in clear text.
         response_timeout_s: How long a container may take to begin its response; 0: any time.
         socket_path: A Unix socket, which replaces the containers; empty: none.
+        unavailable_page: The response when the wait is over; empty: the default page.
     """
 
     dns_name: str
@@ -91,6 +93,7 @@ class Upstream:
     is_grpc: bool = False
     response_timeout_s: float = 0.0
     socket_path: str = ""
+    unavailable_page: str = ""
 
 
 def build_proxy_handler(upstream: Upstream, settings: ProxySettings) -> Json:
@@ -107,6 +110,12 @@ def build_proxy_handler(upstream: Upstream, settings: ProxySettings) -> Json:
         "try_interval": f"{RETRY_INTERVAL_MS}ms",
         "retry_match": [_MATCH_NOTHING],  # failed connects are retried regardless
     }
+    page = build_unavailable_handler(upstream.unavailable_page)
+    return _catch_connect_error(first_attempt, _catch_connect_error(retries, page))
+
+
+def _catch_connect_error(handler: Json, fallback: Json) -> Json:
+    """Return a handler that runs `fallback` if `handler` cannot connect."""
     is_connect_error = {
         "vars_regexp": {"{http.error.message}": {"pattern": _CONNECT_ERROR_PATTERN}}
     }
@@ -115,10 +124,13 @@ def build_proxy_handler(upstream: Upstream, settings: ProxySettings) -> Json:
         "status_code": "{http.error.status_code}",
         "error": "{http.error.message}",
     }
-    error_routes = [{"match": [is_connect_error], "handle": [retries]}, {"handle": [pass_error_on]}]
+    error_routes = [
+        {"match": [is_connect_error], "handle": [fallback]},
+        {"handle": [pass_error_on]},
+    ]
     return {
         "handler": "subroute",
-        "routes": [{"handle": [first_attempt]}],
+        "routes": [{"handle": [handler]}],
         "errors": {"routes": error_routes},
     }
 

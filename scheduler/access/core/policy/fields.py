@@ -306,7 +306,7 @@ RULES_BY_CLASS: Final[Mapping[type, _Rules]] = {
     model.JobRun: _classify("job number due_unix_s stopped is_attached is_standalone"),
     model.IngressRoute: _classify(
         "port scheme certificate strip_path body_bytes_max timeout_s sticky compress grpc "
-        "shared_with",
+        "shared_with unavailable_page",  # nodes escape the page's placeholders
         **dict.fromkeys(("host", "path", "redirect_from", "users", "headers"), _ROUTE),
     ),
 }

@@ -11,7 +11,7 @@ import hashlib
 import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Final, TypeVar
 
@@ -29,6 +29,7 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.scheduler.access.core.web_sessions import find_enabled_web
+from dray.scheduler.state.core.symptoms import ProblemKey
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RouteStatus
@@ -43,7 +44,8 @@ ROUTES_PER_MESSAGE_MAX: Final = 10_000  # items of one list on the wire
 _DIGEST_PREFIX_CHARS: Final = 12
 
 START_MIN_S: Final = 30.0  # allowed for any container to be created and to listen
-STOPPED_WAIT_S: Final = 10  # no container is coming, unless the service is just being started
+STOPPED_WAIT_S: Final = 10  # for older nodes, which ignore `IngressTarget.is_stopped`
+DEAD_WAIT_S: Final = 1  # the shortest that a proxy can be given
 WAIT_MAX_S: Final = 300  # browsers give up then
 _WEB_BODY_BYTES_MAX: Final = 65_536
 _DOCKER_HEALTH_INTERVAL_S: Final = 30.0
@@ -91,26 +93,45 @@ def _iter_service_routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, Ingre
 
 def ingress_targets(snapshot: Snapshot) -> tuple[IngressTarget, ...]:
     """Return the routes of all services with their virtual IPs, as many as fit in one message."""
-    services = snapshot.services
     digest = functools.cache(functools.partial(digest_service_routes, snapshot))
-    all_targets = [
-        IngressTarget(key, "", route, digest=digest_web_route(snapshot))
-        if key == WEB_SERVICE
-        else IngressTarget(
-            key, services[key].vip, route, request_wait_s(services[key].spec), digest(key)
-        )
-        for key, route in _iter_service_routes(snapshot)
-    ]
+    problems = list_open_route_problems(snapshot)
+
+    def build_target(key: ServiceKey, route: IngressRoute) -> IngressTarget:
+        if key == WEB_SERVICE:
+            return IngressTarget(key, "", route, digest=digest_web_route(snapshot))
+        record = snapshot.services[key]
+        is_dead = build_dead_port_key(key, route.port) in problems
+        wait_s = DEAD_WAIT_S if is_dead else request_wait_s(record.spec)
+        if route.shared_with:  # proxies do not need it, and it counts toward no limit
+            route = replace(route, shared_with=())
+        return IngressTarget(key, record.vip, route, wait_s, digest(key), record.spec.is_stopped)
+
+    all_targets = [build_target(key, route) for key, route in _iter_service_routes(snapshot)]
     return _take_smallest_within_bytes(all_targets, target_size_bytes, ROUTES_BYTES_MAX)[
         :ROUTES_PER_MESSAGE_MAX
     ]
+
+
+def build_dead_port_key(service: ServiceKey, port: int) -> ProblemKey:
+    """Return what identifies the problem that no task listens on a route's port."""
+    return f"dead port {port}", f"{service.project}/{service.service}"
+
+
+def list_open_route_problems(snapshot: Snapshot) -> set[ProblemKey]:
+    """Return the stored problems of routes that have not ended."""
+    return {
+        (item.topic, item.problem.subject)
+        for item in (snapshot.problem_log.problems if snapshot.problem_log else ())
+        if item.problem.kind == "route" and not item.problem.ended_unix_s
+    }
 
 
 def digest_service_routes(snapshot: Snapshot, service: ServiceKey) -> bytes:
     """Return what identifies a service's routes and its own certificates; empty: it has none."""
     keys = (snapshot.ingress_keys.get(own.host) for own in list_own_certificates(snapshot, service))
     chains = tuple(key.public for key in keys if key)
-    return digest_routes(snapshot.services[service].spec.dray.ingress, chains)
+    spec = snapshot.services[service].spec
+    return digest_routes(spec.dray.ingress, chains, is_stopped=spec.is_stopped)
 
 
 def digest_web_route(snapshot: Snapshot) -> bytes:
@@ -123,9 +144,12 @@ def digest_web_route(snapshot: Snapshot) -> bytes:
 
 
 @functools.lru_cache(ROUTES_PER_MESSAGE_MAX)
-def digest_routes(routes: tuple[IngressRoute, ...], chains: tuple[bytes, ...] = ()) -> bytes:
+def digest_routes(
+    routes: tuple[IngressRoute, ...], chains: tuple[bytes, ...] = (), *, is_stopped: bool = False
+) -> bytes:
     """Return what identifies routes and certificate chains to this leader; empty: no routes."""
-    return hashlib.sha256(repr((routes, chains)).encode()).digest()[:8] if routes else b""
+    text = repr((routes, chains, is_stopped))
+    return hashlib.sha256(text.encode()).digest()[:8] if routes else b""
 
 
 def list_own_certificates(snapshot: Snapshot, service: ServiceKey) -> list[RequiredCertificate]:
@@ -139,11 +163,12 @@ def list_own_certificates(snapshot: Snapshot, service: ServiceKey) -> list[Requi
 
 
 def target_size_bytes(target: IngressTarget) -> int:
-    """Return an upper bound on a route's encoded size; all of its strings are ASCII."""
+    """Return an upper bound on a route's encoded size; only its page may not be ASCII."""
     service, route = target.service, target.route
     pairs = chain.from_iterable((*route.users, *route.headers))
     texts = (service.project, service.service, target.vip, route.path, route.certificate)
-    return 50 + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
+    page_bytes = 5 + len(route.unavailable_page.encode()) if route.unavailable_page else 0
+    return 50 + page_bytes + sum(5 + len(text) for text in (*texts, *route.hosts, *pairs))
 
 
 def required_certificates(snapshot: Snapshot) -> dict[str, RequiredCertificate]:

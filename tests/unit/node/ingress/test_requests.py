@@ -10,7 +10,7 @@ import pytest
 
 from dray.clock import ManualClock
 from dray.cluster.ingress import REQUESTS
-from dray.model import DURATIONS_S, ServiceKey
+from dray.model import DURATIONS_S, RouteRequests, ServiceKey
 from dray.names import TaskId
 from dray.node.features.ingress.core import requests
 from dray.node.features.ingress.core.requests import (
@@ -101,3 +101,10 @@ def test_the_log_is_read_on_when_the_proxy_begins_a_new_file(tmp_path: Path) -> 
     proxy.close()
     (found,) = proxy.route_counts()
     assert (found.task_id, found.requests) == (world.view().endpoints(WEB)[0].endpoint.task_id, 3)
+
+
+def test_counts_of_long_routes_are_split_into_reports_that_fit_in_a_message() -> None:
+    """Without counts there is still one report, which starts the leader's window."""
+    counts = [RouteRequests(ServiceKey("shop", "web"), "x" * 250_000)] * 30
+    assert [len(report.routes) for report in requests.split_into_reports(counts)] == [14, 14, 2]
+    assert [report.routes for report in requests.split_into_reports(())] == [()]

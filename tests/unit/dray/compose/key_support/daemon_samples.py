@@ -286,6 +286,7 @@ SERVICE: Final[dict[str, _Case]] = {
             "users": {"ann": f"$2y$05${'a' * 53}"},
             "headers": {"X-Shop": "5 %"},
             "body_max": "10m",
+            "unavailable_page": "<h1>Back soon</h1>",
             "timeout": "30s",
             "sticky": True,
             "compress": True,

@@ -1,0 +1,165 @@
+"""Finds the routes that fail, from the proxies' request counts and the ports that tasks listen on.
+
+A route is *dead* while no task listens on its port. Once that is a stored problem, the proxies stop
+making its requests wait. They still try each request, so it recovers without the leader.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from dray.cluster.ingress import PROXY
+from dray.model import Health, IngressRoute, ServiceKey
+from dray.scheduler.state.core.cluster import ClusterState
+from dray.scheduler.state.core.ingress.routes import (
+    build_dead_port_key,
+    list_open_route_problems,
+    request_wait_s,
+)
+from dray.scheduler.state.core.symptoms import Symptom
+from dray.scheduler.state.core.traffic import RequestStats, TrafficRates
+from dray.views import Problem, SlotState, Task
+
+FAILURE_RATIO_MIN: Final = 0.9
+FAILURES_MIN: Final = 5  # in the window; one is enough if the port is closed
+# With the 30 s in which a dead port's problem ends, its failures have left the window by then.
+FAILURE_GRACE_S: Final = 40.0
+TIMED_OUT_GRACE_S: Final = 5.0  # a request has already waited in vain
+WRONG_PORT_GRACE_S: Final = 60.0  # nodes read a new container's ports at least every 30 s
+_REPORTED_PORTS_MAX: Final = 64  # see `TaskUsage.listening_ports`
+_NAMED_PORTS_MAX: Final = 5
+_STARTED_STATES: Final = frozenset({SlotState.RUNNING, SlotState.UNHEALTHY})
+
+
+def list_route_symptoms(state: ClusterState, key: ServiceKey) -> Iterator[Symptom]:
+    """Yield a symptom for each of a service's ports whose routes fail."""
+    spec = state.snapshot.services[key].spec
+    if state.leader_state is None or spec.is_stopped or PROXY not in state.snapshot.services:
+        return
+    traffic = state.leader_state.traffic
+    for port in sorted({route.port for route in spec.dray.ingress}):
+        routes = [route for route in spec.dray.ingress if route.port == port]
+        counted = [route for route in routes if (key, route.url) in traffic.routes]
+        failing = [route for route in counted if _is_failing(traffic, key, route)]
+        route = max(failing or routes, key=lambda item: _get_stats(traffic, key, item).failures)
+        stats = _get_stats(traffic, key, route)
+        tasks = _find_tasks_if_closed(state, key, port) if failing == counted else None
+        if tasks is not None:
+            yield _build_dead_port_symptom(state, key, route, stats, tasks)
+        elif failing:
+            yield _build_failure_symptom(state, key, route, stats)
+
+
+def describe_failing_routes(state: ClusterState, key: ServiceKey) -> list[str]:
+    """Return the failures that are a problem, or become one if they last."""
+    lasting = list_open_route_problems(state.snapshot)
+    return [
+        symptom.problem.message
+        for symptom in list_route_symptoms(state, key)
+        if symptom.grace_s < math.inf or symptom.key in lasting
+    ]
+
+
+def _get_stats(traffic: TrafficRates, key: ServiceKey, route: IngressRoute) -> RequestStats:
+    return traffic.routes.get((key, route.url)) or RequestStats()
+
+
+def _is_failing(traffic: TrafficRates, key: ServiceKey, route: IngressRoute) -> bool:
+    """Return whether nearly all requests of the window have failed, and most of the latest."""
+    stats, latest = traffic.routes[key, route.url], traffic.latest[key, route.url]
+    return (
+        stats.failures >= FAILURE_RATIO_MIN * stats.requests
+        and 2 * latest.failures >= latest.requests
+    )
+
+
+def _find_tasks_if_closed(state: ClusterState, key: ServiceKey, port: int) -> list[Task] | None:
+    """Return a service's tasks; None if one listens on the port, or may."""
+    tasks = []
+    for slot in state.slots_of(key):
+        task = state.slot_view(slot, with_usage=True)
+        if task.state is SlotState.UNKNOWN or (task.observed and task.observed.is_asleep):
+            return None
+        if task.state in _STARTED_STATES and _may_listen(task, port):
+            return None
+        tasks.append(task)
+    return tasks
+
+
+def _may_listen(task: Task, port: int) -> bool:
+    """Go by the node's port check; usage reports are older, but cover tasks without that check."""
+    checked = task.observed.ports if task.observed else None
+    if checked is not None and port in (*checked.listening, *checked.missing):
+        return port not in checked.missing
+    ports = _get_ports(task)
+    is_measured = task.usage is not None and task.usage.has_listening_ports
+    return not is_measured or port in ports or len(ports) >= _REPORTED_PORTS_MAX
+
+
+def _get_ports(task: Task) -> tuple[int, ...]:
+    return task.usage.listening_ports if task.usage and task.state in _STARTED_STATES else ()
+
+
+def _build_dead_port_symptom(
+    state: ClusterState,
+    key: ServiceKey,
+    route: IngressRoute,
+    stats: RequestStats,
+    tasks: Sequence[Task],
+) -> Symptom:
+    if stats.errors and stats.duration_buckets[-1]:
+        grace_s = TIMED_OUT_GRACE_S
+    elif stats.failures:  # impatient clients must not shorten the wait of others
+        grace_s = request_wait_s(state.snapshot.services[key].spec)
+    elif tasks and all(_has_settled(task, state.now_unix_s) for task in tasks):
+        grace_s = WRONG_PORT_GRACE_S
+    else:
+        grace_s = math.inf  # it may be starting; but a lack of visitors ends no problem
+    message = f"requests to {route.url} fail: {_describe_closed_port(route.port, tasks)}"
+    topic, _ = build_dead_port_key(key, route.port)
+    return Symptom(topic, grace_s, _build_problem(key, message, "explain"))
+
+
+def _has_settled(task: Task, now_unix_s: float) -> bool:
+    """Return whether a task has finished starting, and listens on some port."""
+    report = task.observed
+    return (
+        report is not None
+        and report.health is not Health.STARTING
+        and now_unix_s - report.started_unix_s >= WRONG_PORT_GRACE_S
+        and bool(_get_ports(task))
+    )
+
+
+def _describe_closed_port(port: int, tasks: Sequence[Task]) -> str:
+    if others := sorted({other for task in tasks for other in _get_ports(task)}):
+        named = ", ".join(map(str, others[:_NAMED_PORTS_MAX]))
+        return f"no container listens on port {port}; the service listens on {named}"
+    if any(task.state in _STARTED_STATES for task in tasks):
+        return f"no container listens on port {port}, or only on localhost"
+    reasons = Counter(task.reason for task in tasks if task.reason)
+    return ": ".join(("no container runs", *(reason for reason, _ in reasons.most_common(1))))
+
+
+def _build_failure_symptom(
+    state: ClusterState, key: ServiceKey, route: IngressRoute, stats: RequestStats
+) -> Symptom:
+    if stats.errors >= stats.silent_errors:
+        cause = f"port {route.port} responds with a status of 5xx, or gives no HTTP response"
+    elif route.grpc:
+        cause = f"port {route.port} responds with a gRPC error, or not before clients give up"
+    else:
+        cause = f"port {route.port} does not respond before clients give up"
+    was_dead = build_dead_port_key(key, route.port) in list_open_route_problems(state.snapshot)
+    grace_s = FAILURE_GRACE_S if stats.failures >= FAILURES_MIN and not was_dead else math.inf
+    counts = f"{stats.failures} of {stats.requests} requests to {route.url}"
+    message = f"{counts} failed in the last minute: {cause}"
+    return Symptom(f"failing port {route.port}", grace_s, _build_problem(key, message, "logs"))
+
+
+def _build_problem(key: ServiceKey, message: str, command: str) -> Problem:
+    name = f"{key.project}/{key.service}"
+    return Problem("route", name, key.project, key.service, "", message, f"dray {command} {name}")
