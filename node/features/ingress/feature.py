@@ -139,7 +139,7 @@ class AccessLogTailer:
         self.close()
         try:
             self._file = self._log_path.open("rb", buffering=0)
-        except OSError:
+        except OSError:  # the proxy has not created it yet
             self._file = None
 
     def _find_task_id(self, service: ServiceKey, address: str) -> TaskId | None:

@@ -109,7 +109,7 @@ class SocketProbe:
                 client.setblocking(False)
                 async with asyncio.timeout(_CONNECT_TIMEOUT_S):
                     await asyncio.get_running_loop().sock_connect(client, (address, port))
-        except OSError:
+        except OSError:  # any failure means that it accepts none yet
             return False
         return True
 

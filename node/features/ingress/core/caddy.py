@@ -128,7 +128,7 @@ def build_dry_run_config(config: IngressConfig, directory: str, resolver: str) -
 
 def summarize_load_error(response: str) -> str:
     """Return the end of Caddy's error: the cause follows a long chain of module names."""
-    with contextlib.suppress(ValueError, KeyError, TypeError):
+    with contextlib.suppress(ValueError, KeyError, TypeError):  # not JSON, so it is plain text
         response = str(json.loads(response)["error"])
     return response.rpartition(": provision ")[2].strip()[-ERROR_CHARS_MAX:]
 

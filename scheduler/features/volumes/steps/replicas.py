@@ -183,7 +183,7 @@ async def inspect_replicas(
     inspect = ReplicaCommand(ReplicaAction.INSPECT, tuple(v.for_node for v in group.volumes))
 
     async def ask(node_id: NodeId) -> None:
-        with contextlib.suppress(DrayError):
+        with contextlib.suppress(DrayError):  # a node without a report confirms nothing
             reports[node_id] = await term.execute(node_id, inspect, _INSPECT_TIMEOUT_S)
             if replica := find_replica(group.volumes, reports[node_id]):
                 holder = term.health_of(group).holders.setdefault(node_id, HolderHealth())
