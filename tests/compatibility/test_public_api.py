@@ -17,7 +17,7 @@ from tests.compatibility.surface import RELEASES
 @pytest.mark.parametrize(
     ("name", "describe"), [("library", surface.library), ("commands", surface.command_line)]
 )
-def test_what_was_offered_is_offered(
+def test_every_function_and_flag_of_earlier_releases_still_exists(
     release: Path, name: str, describe: Callable[[], dict[str, Any]]
 ) -> None:
     """Every function, class, argument, verb and flag of then is there, and called as then."""

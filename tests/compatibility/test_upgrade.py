@@ -72,7 +72,9 @@ def _lost(then: Any, now: Any, at: str) -> Iterator[str]:
 
 
 @pytest.mark.timeout(600)
-def test_a_cluster_of_format_1_goes_on(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_a_format_1_cluster_upgrades_without_restarts(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """Scheduler, then nodes are replaced: nothing restarts, and both releases serve both."""
     # The network of format 1 needs tools of its time: it never becomes ready with iproute2 6.4.
     lab = lab_factory(2, releases=("bookworm", "bookworm"))

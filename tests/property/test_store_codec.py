@@ -128,7 +128,7 @@ def stored(key: str, value: StoredValue) -> Item:
 
 
 @given(assignments())
-def test_an_assignment_comes_back_as_it_was(assignment: Assignment) -> None:
+def test_an_assignment_round_trips(assignment: Assignment) -> None:
     """Packing and unpacking is the identity; the mod revision is the key's."""
     assert unpack_assignment(pack_assignment(assignment), StoreRevision(7)) == assignment
 
@@ -150,7 +150,7 @@ def test_a_damaged_assignment_is_read_or_refused(
 @pytest.mark.parametrize("kind", [kind for kind in KeyKind if kind.record_class is not str])
 @settings(max_examples=8)
 @given(data=st.data())
-def test_every_kind_of_value_comes_back_as_it_was(kind: KeyKind, data: st.DataObject) -> None:
+def test_every_kind_of_stored_value_round_trips(kind: KeyKind, data: st.DataObject) -> None:
     """Encoding and decoding is the identity for the class of every kind of key."""
     cls = kind.record_class
     value: StoredValue
@@ -224,7 +224,7 @@ def test_a_prefix_holds_exactly_its_own_keys(project: str, service: str, other: 
 
 
 @given(st.text(max_size=40))
-def test_a_key_of_nobody_is_about_nothing(text: str) -> None:
+def test_parsing_an_unknown_key_never_raises(text: str) -> None:
     """Random text below the root and elsewhere never raises."""
     assert parse_key(text) is None or text.startswith(keys.KEY_ROOT)
     parsed = parse_key(keys.KEY_ROOT + text)

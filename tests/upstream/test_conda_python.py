@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.lab import test_guard
+from tests.integration.lab import test_singleton_guard
 from tests.lab import Host, releases, upstream
 
 pytestmark = pytest.mark.timeout(600)
@@ -52,4 +52,4 @@ def test_the_guard_stops_containers(
 ) -> None:
     """The guard process runs on the daemon's interpreter."""
     monkeypatch.setattr(sys, "executable", str(python))
-    test_guard.test_a_container_ends_when_its_grant_does(host, tmp_path)
+    test_singleton_guard.test_a_container_stops_when_its_lease_expires(host, tmp_path)

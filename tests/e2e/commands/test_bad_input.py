@@ -143,7 +143,9 @@ def _explained(cluster: Cluster, mistake: Mistake) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_every_mistake_is_told(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_each_invalid_request_fails_with_its_status_and_message(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """Each ends with the documented status, names the thing, and leaves nothing half done."""
     lab = lab_factory(1)
     [host] = lab.hosts

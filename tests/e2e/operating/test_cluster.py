@@ -67,7 +67,9 @@ def _published(host: Host, lab: Lab) -> str:
 
 
 @pytest.mark.timeout(300)
-def test_a_worker_loses_power(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_replicas_fail_over_when_a_worker_loses_power(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """Its replicas run elsewhere, no DNS names the dead, and it is welcome when it returns."""
     lab = lab_factory(3)
     first, second, third = lab.hosts
@@ -106,7 +108,7 @@ def test_a_worker_loses_power(lab_factory: LabFactory, tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(300)
-def test_everything_that_decides_goes_and_comes_back(
+def test_containers_and_dns_survive_a_control_plane_outage(
     lab_factory: LabFactory, tmp_path: Path
 ) -> None:
     """Containers, restarts and names go on without it; afterwards nothing was restarted.

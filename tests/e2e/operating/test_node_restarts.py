@@ -59,7 +59,9 @@ def running(*hosts: Host) -> dict[str, str]:
 
 
 @pytest.mark.timeout(300)
-def test_a_node_keeps_what_runs(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_containers_survive_daemon_and_engine_restarts(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """Logs, commands and copies work; nothing is started again that need not be."""
     lab = lab_factory(2)
     first, second = lab.hosts

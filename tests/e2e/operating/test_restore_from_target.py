@@ -29,7 +29,9 @@ secrets:
 
 
 @pytest.mark.timeout(400)
-def test_all_nodes_are_lost(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_a_cluster_is_restored_from_its_target_after_losing_all_nodes(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """The steps of docs/guides/recovery.md; a replaced volume is saved first."""
     lab = lab_factory(2)
     old, new = lab.hosts

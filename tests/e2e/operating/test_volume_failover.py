@@ -117,7 +117,7 @@ def check_replication_without_leader(shop, source):
 
 
 @pytest.mark.timeout(400)
-def test_data_outlives_its_node(lab_factory):
+def test_a_replicated_volume_fails_over_with_its_service(lab_factory):
     """The steps of docs/guides/replication.md."""
     lab = lab_factory(3)
     with machines(lab) as made:

@@ -78,7 +78,7 @@ def test_job_runs_return_their_output_and_keep_it(cluster: Cluster) -> None:
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("victim", ["client", "daemon"])
-def test_a_crash_is_no_end_of_input(cluster: Cluster, victim: str) -> None:
+def test_a_client_crash_is_not_taken_for_end_of_input(cluster: Cluster, victim: str) -> None:
     """The run would take half a dump for a whole one."""
     cluster.up(COMPOSE.partition("  migrate:")[0])
     reading, writing = os.pipe()

@@ -95,7 +95,9 @@ def end_daemon(cluster: Cluster, host: Host) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_nothing_is_left(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_leaving_restores_the_host_to_its_earlier_state(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """One machine leaves while the cluster goes on, the other one when nobody answers any more."""
     lab = lab_factory(2)
     first, second = lab.hosts
@@ -139,7 +141,9 @@ def test_nothing_is_left(lab_factory: LabFactory, tmp_path: Path) -> None:
 
 
 @pytest.mark.timeout(600)
-def test_managers_leave(lab_factory: LabFactory, tmp_path: Path) -> None:
+def test_managers_can_leave_but_the_last_needs_force(
+    lab_factory: LabFactory, tmp_path: Path
+) -> None:
     """One that has joined leaves the cluster whole; the last one has to be told twice."""
     lab = lab_factory(2)
     first, second = lab.hosts

@@ -50,7 +50,7 @@ def test_the_scenarios_have_every_kind_and_every_step():
         if scenario.call or fault != "client gone"
     ],
 )
-def test_an_interrupted_operation_ends_well(name, step, fault):
+def test_an_interrupted_operation_completes_safely(name, step, fault):
     """Without its client, and under another leader, it succeeds; a revert always does."""
     scenario = SCENARIOS[name]
     for count in COMMAND_COUNTS:

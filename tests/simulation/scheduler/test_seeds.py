@@ -8,7 +8,7 @@ from dray.scheduler.planning.round import reconnection
 from tests.simulation.scheduler.world import broken_in
 
 
-def test_the_cluster_becomes_what_was_asked(seed: int) -> None:
+def test_the_cluster_converges_safely_under_seeded_faults(seed: int) -> None:
     """Never two writers, an over-committed node, or an act on an unknown; then all is as asked."""
     print(f"replay: ./dev.sh test --layer simulation -- --seed {seed} -k 'scheduler and seeds'")
     broken, _ = broken_in(seed)

@@ -1,4 +1,4 @@
-"""What people see of the cluster's proxies."""
+"""The CLI shows ingress routes, access logs and DNS problems."""
 
 from __future__ import annotations
 
@@ -55,7 +55,9 @@ def test_figures_that_round_up_have_no_exponent() -> None:
         (("https", "c.b.a.test", "/"), None),
     ],
 )
-def test_the_route_of_a_request(asked: tuple[str, str, str], number: int | None) -> None:
+def test_a_request_matches_the_same_route_as_in_the_proxy(
+    asked: tuple[str, str, str], number: int | None
+) -> None:
     """The same that the proxy took."""
     assert find_matching_route(ROUTES, *asked) is (None if number is None else ROUTES[number])
 
@@ -67,7 +69,7 @@ def _logged(uri: str, **more: object) -> LogLine:
     return LogLine(task_id(1), a_slot(1), 1, 7, line=json.dumps(said).encode())
 
 
-def test_requests_are_written_one_a_line() -> None:
+def test_matching_requests_are_printed_one_per_line() -> None:
     """Only those that are wanted; other messages of the proxy are none, and text stays text."""
     printer = AccessLogFormatter(ROUTES, lambda route: route.service == WEB)
     others = (LogLine(task_id(1), a_slot(1), 1, 7, line=b'{"level":"warn"}'), _logged("/api/x"))
@@ -87,7 +89,7 @@ def test_requests_are_written_one_a_line() -> None:
     ]
 
 
-def test_names_that_do_not_lead_to_the_cluster() -> None:
+def test_hostnames_that_do_not_resolve_to_the_cluster_are_reported() -> None:
     """Those that do not exist; others only where machines have the addresses that clients see."""
     found = {
         "a.com": frozenset[str](),

@@ -19,7 +19,7 @@ def offered() -> dict[str, Any]:
     return {"commands": surface.command_line(), "library": surface.library()}
 
 
-def test_what_was_offered_is_offered() -> None:
+def test_every_recorded_function_and_flag_still_exists() -> None:
     """Every function, argument, verb and flag that was noted is there, and called as then."""
     kept = json.loads(KEPT.read_text("utf-8"))
     assert list(surface.missing(kept, json.loads(json.dumps(offered())))) == []

@@ -1,4 +1,4 @@
-"""A machine leaves its cluster in an order that loses nothing, and may be told to again."""
+"""A node leaves its cluster without data loss, and the command can be retried."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ class Machine:
         )
 
 
-async def test_a_machine_leaves() -> None:
+async def test_leaving_moves_tasks_first_and_removes_files_last() -> None:
     """Tasks first, files last; the person hears what it waits for."""
     machine = Machine(moving=[["shop/web", "shop/db", "shop/web"]])
     assert await leave_cluster(machine.parts(), LeaveOptions()) == Done()
@@ -141,7 +141,7 @@ async def test_a_machine_leaves() -> None:
 
 
 @pytest.mark.parametrize("step", ALL)
-async def test_a_failed_step_is_where_it_goes_on(step: str) -> None:
+async def test_a_retry_resumes_at_the_failed_step(step: str) -> None:
     """Nothing behind a failure is done; the same command then does all the rest."""
     machine = Machine(fails_at=step)
     with pytest.raises(Unavailable):
@@ -158,7 +158,7 @@ async def test_a_failed_step_is_where_it_goes_on(step: str) -> None:
     [Machine(staying="1 task stays"), Machine(last_manager="it is the only manager")],
     ids=["a task", "the cluster"],
 )
-async def test_who_is_needed_stays(machine: Machine) -> None:
+async def test_a_needed_node_leaves_only_with_force(machine: Machine) -> None:
     """Nothing has changed then; with --force it leaves, and waits for nothing."""
     with pytest.raises(FailedPrecondition, match="--force"):
         await leave_cluster(machine.parts(), LeaveOptions())
@@ -169,7 +169,7 @@ async def test_who_is_needed_stays(machine: Machine) -> None:
     assert any("not be removed from etcd: leave the store fails" in line for line in machine.said)
 
 
-async def test_tasks_that_do_not_move() -> None:
+async def test_a_drain_timeout_leaves_the_node_drained() -> None:
     """After the time limit the node stays drained, and whoever waited knows for what."""
     machine = Machine(moving=[["shop/db"]] * 100)
     with pytest.raises(DeadlineExceeded, match="still has 1 task \\(shop/db\\); it stays drained"):
@@ -177,7 +177,7 @@ async def test_tasks_that_do_not_move() -> None:
     assert machine.did == ["drain"]
 
 
-async def test_it_waits_for_the_last_changes_of_a_replicated_volume() -> None:
+async def test_leaving_waits_for_the_last_changes_of_a_replicated_volume() -> None:
     """They are sent when its tasks have gone."""
     machine = Machine(volumes=["shop/pgdata"])
     with pytest.raises(DeadlineExceeded, match="still has the volume shop/pgdata"):
@@ -198,7 +198,7 @@ async def test_ctrl_c_leaves_the_node_drained() -> None:
     assert "dray node activate" in machine.said[-1]
 
 
-async def test_nobody_answers() -> None:
+async def test_local_cleanup_runs_when_the_cluster_is_unreachable() -> None:
     """The rest is done all the same."""
     machine = Machine()
     await leave_cluster(machine.parts(is_reached=False), LeaveOptions())
@@ -220,7 +220,7 @@ def a_member(root: Path) -> HostLayout:
 
 
 @pytest.mark.parametrize("keeps", [False, True], ids=["all goes", "data is kept"])
-def test_files_go(tmp_path: Path, keeps: bool) -> None:
+def test_leaving_removes_only_drays_files(tmp_path: Path, keeps: bool) -> None:
     """Those of dray, and no others; data that are kept are where no later cluster finds them."""
     layout = a_member(tmp_path)
     (layout.data_directory.parent / "dray.kept").mkdir()
@@ -232,7 +232,7 @@ def test_files_go(tmp_path: Path, keeps: bool) -> None:
     assert left == {"etc/hosts", *(["var/lib/dray.kept-2/node/identity.json"] if keeps else [])}
 
 
-def test_variables_of_a_unit(tmp_path: Path) -> None:
+def test_an_environment_file_is_parsed_as_in_systemd(tmp_path: Path) -> None:
     """As systemd reads them: comments and quotes do not count."""
     file = tmp_path / "node.env"
     assert read_environment_file(file) == {}

@@ -38,7 +38,7 @@ def an_engine() -> FakeEngine:
     return engine
 
 
-async def test_only_what_is_missing_is_fetched() -> None:
+async def test_only_missing_images_are_pulled() -> None:
     """Who asks is told of progress exactly when there is some."""
     engine = an_engine()
     runtime = FakeRuntime(engine)
@@ -59,7 +59,7 @@ async def test_only_what_is_missing_is_fetched() -> None:
         (Refused(RefusalKind.WRONG_PLATFORM, "no matching manifest"), FailedPrecondition, False),
     ],
 )
-async def test_what_the_node_has_not_got_names_the_image(
+async def test_a_failed_pull_names_the_image(
     refused: Refused, error: type[DrayError], *, is_named: bool
 ) -> None:
     """But for what is only not for this node."""
@@ -89,7 +89,7 @@ class Slow(FakeRuntime):
         raise AssertionError
 
 
-async def test_who_asks_no_longer_ends_the_pull() -> None:
+async def test_a_cancelled_request_cancels_the_pull() -> None:
     """Credentials are those of Docker's file; malformed ones are refused unsaid."""
     runtime = Slow(an_engine())
     auth = json.dumps({"username": "me", "password": "x"}).encode()

@@ -62,7 +62,7 @@ def test_requests_are_counted_by_route_and_task() -> None:
     assert dict(zip(DURATIONS_S, one.durations, strict=True))[0.005] == 2
 
 
-def test_a_line_of_a_busy_second_stands_for_many_requests() -> None:
+def test_a_sampled_log_line_counts_as_many_requests() -> None:
     """From where Caddy leaves lines out; failures have a sample of their own."""
     counter = RequestCounter()
     counter.consume_log_chunk(
@@ -75,7 +75,9 @@ def test_a_line_of_a_busy_second_stands_for_many_requests() -> None:
     )
 
 
-def test_the_least_lately_asked_are_forgotten_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_least_recently_used_counters_are_evicted_first(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """However many containers come and go."""
     monkeypatch.setattr(requests, "COUNTER_ENTRIES_MAX", 1)
     counter = RequestCounter()
@@ -83,7 +85,7 @@ def test_the_least_lately_asked_are_forgotten_first(monkeypatch: pytest.MonkeyPa
     assert [each.task_id for each in counter.route_counts()] == [task_id(2)]
 
 
-def test_the_log_is_read_on_when_the_proxy_begins_a_new_file(tmp_path: Path) -> None:
+def test_log_reading_continues_after_rotation(tmp_path: Path) -> None:
     """What was written before the daemon started was counted by the one before."""
     world, path, to = World(), tmp_path / "ingress" / REQUESTS, "10.192.0.1:80"
     world.web(1)

@@ -54,7 +54,7 @@ def test_emulated_processors_are_read_from_the_kernels_patterns() -> None:
     assert parse_emulated_architectures(others) == frozenset()
 
 
-def test_a_kernel_that_does_not_tell_is_not_taken_for_one_without(tmp_path: Path) -> None:
+def test_missing_binfmt_data_does_not_mean_no_emulation(tmp_path: Path) -> None:
     """binfmt_misc may be mounted elsewhere only."""
     assert read_emulated_architectures(tmp_path / "absent") is None
     assert read_emulated_architectures(tmp_path) is None

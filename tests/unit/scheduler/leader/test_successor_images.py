@@ -91,7 +91,9 @@ async def check(image, own, peer, transfer, fetched=HAS):
         (BUILT, LACKS, SILENT, [], ("waits", [])),
     ],
 )
-async def test_the_result_of_a_check(image, own, peer, transfer, expected):
+async def test_an_image_is_confirmed_only_by_a_responding_node(
+    image, own, peer, transfer, expected
+):
     """A node that could not be asked proves nothing."""
     assert await check(image, own, peer, transfer) == expected
 

@@ -196,7 +196,7 @@ def test_a_volume_with_data_is_managed_while_it_is_or_should_be_pooled(view, nee
         (Mount(MountKind.VOLUME, "wal", "/x"), ("shop_wal",)),
     ],
 )
-def test_data_that_stays_on_the_node_is_known(mount, other_data):
+def test_node_bound_data_is_identified(mount, other_data):
     """Not what every node has or reaches; shop/wal is replicated, but is on another node."""
     view = cluster(also_mounting(service(), mount))
     pins = (

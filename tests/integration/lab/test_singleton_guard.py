@@ -16,7 +16,7 @@ OBEYS = "trap 'exit 5' TERM; while :; do sleep 0.05; done"
 DEAF = "trap '' TERM; while :; do sleep 0.05; done"
 
 
-def test_a_container_ends_when_its_grant_does(host: Host, tmp_path: Path) -> None:
+def test_a_container_stops_when_its_lease_expires(host: Host, tmp_path: Path) -> None:
     """With its stop signal first, then at once. Another one goes on; no daemon is there."""
     containers = [
         host.docker.containers.run(BUSYBOX.reference, ["sh", "-c", each], detach=True)
