@@ -66,6 +66,7 @@ from dray.scheduler.nodes.relays import RELAY_OPEN_TIMEOUT_S, NodeRelayBroker
 from dray.scheduler.nodes.roles import sync_node_roles
 from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
 from dray.scheduler.planning.catch import call_catching_errors
+from dray.scheduler.planning.reconcile.listening_ports import add_expected_ports
 from dray.scheduler.state.core.interfaces import Leadership
 from dray.scheduler.state.transfers import Transfers
 from dray.scheduler.store.core.keys import removed_node_key
@@ -382,7 +383,8 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Return a node's assignment, unless the dispatcher has it ready for its first stream."""
         if node_id in streams.latest_assignments and not streams.observations.node_info(node_id):
             return None
-        return build_assignment_push(self._get_snapshot(), node_id)
+        push = build_assignment_push(self._get_snapshot(), node_id)
+        return add_expected_ports(self._get_snapshot(), push) if push else None
 
     async def _read_hello(self, context: Any) -> m.Hello | m.Refused:
         try:

@@ -11,13 +11,13 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
+from dray.cluster.node_messages import AssignmentPush
 from dray.model import (
     JOB_KINDS,
     AttemptReport,
     ExpectedPorts,
     NetworkMode,
     ServiceKey,
-    ServiceRecord,
     ServiceSpec,
     TaskPorts,
     TaskSpecEntry,
@@ -36,17 +36,20 @@ from dray.scheduler.store.core.usage_records import PortsVerdict
 _STARTUP_TOLERANCE_S: Final = 5.0  # a smaller change is not worth a write
 
 
-def build_spec_entry(snapshot: Snapshot, record: ServiceRecord) -> TaskSpecEntry:
-    """Return a revision as nodes get it, with the ports that they check."""
-    entry = record.spec_entry
-    if not _has_port_check(record.spec):
+def with_expected_ports(snapshot: Snapshot, entry: TaskSpecEntry) -> TaskSpecEntry:
+    """Return a revision with the ports that nodes check; the newest one may switch that off."""
+    record = snapshot.services.get(entry.service)
+    has_own_network = entry.template.network_mode is NetworkMode.CLUSTER
+    if record is None or not (has_own_network and _has_port_check(record.spec)):
         return entry
     verdict = snapshot.port_verdicts.get(entry.service)
-    return replace(
-        entry,
-        route_ports=tuple(sorted({route.port for route in record.spec.dray.ingress})),
-        expected_ports=verdict.expected if verdict else ExpectedPorts(),
-    )
+    return replace(entry, expected_ports=verdict.expected if verdict else ExpectedPorts())
+
+
+def add_expected_ports(snapshot: Snapshot, push: AssignmentPush) -> AssignmentPush:
+    """Return a node's assignment with the ports that it checks."""
+    specs = tuple(with_expected_ports(snapshot, entry) for entry in push.assignment.specs)
+    return replace(push, assignment=replace(push.assignment, specs=specs))
 
 
 def update_ports_verdict(context: PlanningContext, key: ServiceKey) -> Iterator[VerdictChange]:

@@ -19,7 +19,7 @@ from dray.node.agent.core.port_check import PortObservation, check_ports
 from dray.node.agent.core.task import TaskState, build_attempt_report
 from dray.node.core.listeners import Listeners
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, StoreVerdict
-from dray.scheduler.planning.reconcile.listening_ports import build_spec_entry
+from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.records import RolloutVerdict
@@ -70,8 +70,8 @@ class PlainService(Leader):
         state = self.states.get(task.task_id, new)
         age_s = self.now_s - state.started_unix_s
         ports = self.programs[task.service_revision](task, age_s)
-        entry = build_spec_entry(
-            self.snapshot, self.snapshot.service_revision(a_key(), task.service_revision)
+        entry = with_expected_ports(
+            self.snapshot, self.snapshot.service_revision(a_key(), task.service_revision).spec_entry
         )
         if task.stop or ports is None:
             state = replace(state, state=AttemptState.STOPPED if task.stop else AttemptState.FAILED)
