@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 
 from dray.model import AttemptState, ContentKind, ContentRef, FileMount, ProjectParts
 from dray.node.agent.tasks.contents import Content
@@ -23,7 +24,9 @@ async def test_a_cancelled_fetch_of_a_secret_is_retried(tmp_path):
         return Content(b"secret")
 
     rig.leader.fetch = fetch
-    entry = an_entry(secrets=(FileMount("key", "/run/secrets/key"),))
+    entry = an_entry(
+        secrets=(FileMount("key", "/run/secrets/key", str(os.getuid()), str(os.getgid())),)
+    )
     async with rig.daemon():
         await rig.assign(a_task(1), entries=(entry,), parts=ProjectParts("shop", contents=(ref,)))
         assert (await rig.reached(AttemptState.RUNNING)).attempt == 1

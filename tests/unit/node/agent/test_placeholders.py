@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import os
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -123,7 +124,7 @@ def a_content(leader: Contents, kind: ContentKind, key: str, content: bytes) -> 
     digest = hashlib.sha256(salt + content).digest()
     driver = "golang" if b"{{" in content else ""
     ref = ContentRef(kind, key, f"shop_{key}", digest, len(content), driver)
-    return ContentFileRequest(ref, FileMount(key, f"/{key}"))
+    return ContentFileRequest(ref, FileMount(key, f"/{key}", str(os.getuid()), str(os.getgid())))
 
 
 def a_fill(*requests: ContentFileRequest) -> TemplateRenderer:
