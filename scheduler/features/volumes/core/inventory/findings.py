@@ -43,7 +43,9 @@ def list_data_symptoms(snapshot: Snapshot, nodes: NodeObservations) -> Iterator[
                 yield build("second server", key, conflict.message, step)
         for slot, path in _list_anonymous_databases(snapshot, node):
             mounts = snapshot.services[slot.service_key].spec.task.container.mounts
-            if any(_is_meant_for(mount, path) for mount in mounts):
+            # A cheap filter first: this runs every few seconds.
+            near = [m for m in mounts if m.target.rstrip("/") in path or path in m.target]
+            if any(_is_meant_for(mount, path) for mount in near):
                 message = (
                     f"its database is in an anonymous volume at {path}, not in the volume that it "
                     "mounts, so backups, replicas and moves lack it"
