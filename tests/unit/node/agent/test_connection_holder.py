@@ -15,7 +15,9 @@ from dray.model import (
     AttemptState,
     Health,
     ProjectParts,
+    ProjectSpec,
     ServiceAddress,
+    ServiceExtensions,
 )
 from dray.node.agent.connection_holder import POLL_INTERVAL_S, WITHDRAWAL_S, ConnectionHolder
 from dray.node.agent.core.assignment import AssignedTasks
@@ -29,7 +31,10 @@ from dray.node.agent.core.published_endpoints import build_service_facts
 from dray.node.agent.core.task import TaskState
 from dray.node.agent.tasks.task_table import TaskTable
 from dray.node.system.signals import cancel_and_discard
-from tests.support.builders import a_record, a_slot, a_task, task_id
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
+from dray.scheduler.nodes.core.held_services import add_held_services
+from dray.scheduler.store.core.records import ProjectRecord
+from tests.support.builders import a_record, a_service, a_slot, a_snapshot, a_task, node_id, task_id
 from tests.support.clusters.dns import HOME, WEB, World, an_asker, an_endpoint
 from tests.support.clusters.node_agent import CLUSTER, EPOCH, NODE
 
@@ -182,3 +187,21 @@ async def test_a_woken_container_is_held_until_it_crashes_or_is_late(crashes):
             await node.holder.hold_before_start(node.assign(1, sleeps=True, attempt=3, failures=1))
         await node.advance(0 if crashes else 5)
         assert node.held == (set(), set())
+
+
+@pytest.mark.parametrize(
+    ("spec", "vip", "held"),
+    [
+        (a_service(), VIP, ("web",)),
+        (a_service(), "", ()),
+        (a_service(replicas=0), VIP, ()),
+        (a_service(dray=ServiceExtensions(skips_port_check=True)), VIP, ()),
+    ],
+    ids=["running", "dnsrr", "stopped", "switched off"],
+)
+def test_the_leader_lists_the_services_that_go_on_behind_a_vip(spec, vip, held):
+    """A node cannot tell a replacement from a stop by itself."""
+    snapshot = a_snapshot([replace(a_record(spec), vip=vip)], {1: [a_task(1, stop=True)]})
+    snapshot = replace(snapshot, projects={"shop": ProjectRecord(ProjectSpec("shop"))})
+    push = add_held_services(snapshot, build_assignment_push(snapshot, node_id(1)))
+    assert push.projects[0].held_services == held

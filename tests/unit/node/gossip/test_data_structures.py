@@ -327,9 +327,9 @@ def test_facts_of_non_members_and_excess_facts_are_refused() -> None:
     assert store.merge(fact("a", "x", b"1"), 0.0) is MergeResult.REFUSED
     store.put_member(member("a"))
     outcomes = [
-        store.merge(fact("a", f"x{n}", bytes(10_000), version=n + 1), 0.0) for n in range(10)
+        store.merge(fact("a", f"x{n}", bytes(10_000), version=n + 1), 0.0) for n in range(17)
     ]
-    assert outcomes == [MergeResult.TAKEN] * 6 + [MergeResult.REFUSED] * 4
+    assert outcomes == [MergeResult.TAKEN] * 13 + [MergeResult.REFUSED] * 4
     assert store.merge(fact("a", "", b"1", version=99), 0.0) is MergeResult.REFUSED
 
 
