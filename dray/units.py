@@ -30,11 +30,13 @@ __all__ = [
     "format_bytes",
     "format_cpus",
     "format_duration",
+    "format_size",
     "parse_bytes",
     "parse_cpus",
     "parse_duration",
 ]
 
+_BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 # In characters. No valid quantity is longer; bounds the work on hostile input.
 UNIT_TEXT_LENGTH_MAX: Final = 64
 SIZE_BYTES_MAX: Final = 2**63 - 1  # int64 on the wire and in Docker's API
@@ -96,6 +98,15 @@ def format_bytes(size_bytes: int) -> str:
         if size_bytes and size_bytes % 1024**power == 0:
             return f"{size_bytes // 1024**power}{unit}"
     return f"{size_bytes}B"
+
+
+def format_size(size: int) -> str:
+    """Return a size with three digits at most: "512 MiB"."""
+    value, unit = float(size), 0
+    while value >= 1000 and unit < len(_BYTE_UNITS) - 1:
+        value, unit = value / 1024, unit + 1
+    digits = 0 if unit == 0 or value >= 100 else 1
+    return f"{value:.{digits}f} {_BYTE_UNITS[unit]}"
 
 
 def parse_cpus(text: str | int | float) -> int:

@@ -125,4 +125,4 @@ def print_warnings(context: Caller, header: ResponseHeader | None) -> None:
     if header is None:
         return
     for warning in header.warnings:
-        context.warn(f"warning: {warning}")
+        context.warn(warning if warning.startswith("note: ") else f"warning: {warning}")

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from dray.client import Client, Write
     from dray.compose import Loaded
     from dray.model import ServiceSpec
+    from dray.views import RemoveProjectResponse, ServiceSelection, TearDownProjectResponse
 
 
 EXAMPLES = {
@@ -76,7 +77,7 @@ async def _remove_project_or_services(
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))
     async with open_client(context) as client:
-        kept: set[str] = set()
+        selection, flags = None, ""
         if local is not None:
             deployed = select_services(project, await fetch_services(client, project), names, local)
             if not deployed and (names or not await _is_deployed(client, project)):
@@ -87,13 +88,16 @@ async def _remove_project_or_services(
             names = [name for name in names if name in deployed]
             if not names:
                 specs = [service.record.spec for service in deployed.values()]
-                kept = await _check_unselected(client, args, context, local, specs)
+                flags = _check_unselected(args, context, local, specs)
+                selection = _build_selection(local) if args.volumes and flags else None
         tasks = [] if args.detach else await list_tasks_to_stop(client, project, names or None)
         hooks = await HookWatch.begin(client, project)
         if names:
             status = await _remove_services_and_wait(client, args, context, project, names, write)
         else:
-            status = await _remove_project_and_wait(client, args, context, project, write, kept)
+            status = await _remove_project_and_wait(
+                client, args, context, project, write, selection, flags=flags
+            )
         status = status or await check_tasks_stopped(client, context, tasks)
         if not (status or args.volumes):
             await note_kept_anonymous_volumes(client, context.warn, tasks)
@@ -125,14 +129,13 @@ async def _is_deployed(client: Client, project: str) -> bool:
     return True
 
 
-async def _check_unselected(
-    client: Client,
+def _check_unselected(
     args: argparse.Namespace,
     context: Context,
     local: Loaded,
     deployed: list[ServiceSpec],
-) -> set[str]:
-    """Name what `docker compose` would keep, and return the keys of such volumes."""
+) -> str:
+    """Name what `docker compose` would keep, and return the flags that would select everything."""
     from dray.compose.variables import is_enabled
 
     unselected = list_unselected(local, deployed)
@@ -144,39 +147,18 @@ async def _check_unselected(
     else:
         flags.append("--remove-orphans")
     warn_about_unselected(context, "down", unselected)
-    kept = await _find_unselected_volumes(client, local) if args.volumes and flags else set()
-    if kept:
-        names = (key.replace("@", " (anonymous)") for key in sorted(kept))
-        context.warn(
-            f"note: without {' '.join(flags)}, -v keeps the volumes that no active service uses: "
-            f"{', '.join(names)}; `dray volume rm` removes them"
-        )
-    return kept
+    return " ".join(flags)
 
 
-async def _find_unselected_volumes(client: Client, local: Loaded) -> set[str]:
-    """Return the keys of the project's volumes that may exist, and no selected service mounts.
+def _build_selection(local: Loaded) -> ServiceSelection:
+    from dray.views import ServiceSelection
 
-    `db@` stands for the anonymous volumes of db.
-    """
-    from dray.cli.workflows.storage.cleanup import try_fetch_inventory
-    from dray.cluster.anonymous_volumes import parse_anonymous_key
-    from dray.names import job_of_run
-
-    spec = (await client.get_project(local.project.name, with_environment=False)).spec
-    assert spec is not None
-    inventory = await try_fetch_inventory(client)
-    volumes = (volume for node in inventory.storage_by_node.values() for volume in node.volumes)
-    stored = {volume.key for volume in volumes if volume.project == spec.name}
-    keys = {volume.key for volume in spec.volumes if not volume.external}
-    owners = {key.service for key in map(parse_anonymous_key, stored) if key}
-    if inventory.skipped_node_messages:
-        owners |= {*local.declared_services, *(service.name for service in spec.services)}
-    else:
-        keys &= stored
-    selected = {service.name for service in local.project.services}
-    owners = {name for name in owners - selected if job_of_run(name) not in selected}
-    return keys - _list_volume_keys(local.project.services) | {f"{name}@" for name in owners}
+    active = {service.name for service in local.project.services}
+    return ServiceSelection(
+        tuple(sorted(active)),
+        tuple(sorted(_list_volume_keys(local.project.services))),
+        tuple(sorted(local.declared_services - active)),
+    )
 
 
 def _list_volume_keys(services: Iterable[ServiceSpec]) -> set[str]:
@@ -192,20 +174,33 @@ async def _remove_project_and_wait(
     context: Context,
     project: str,
     write: Write,
-    kept: set[str],
+    selection: ServiceSelection | None,
+    *,
+    flags: str,
 ) -> ExitCode:
     import asyncio
 
     from dray.cli.base.connection import print_warnings
     from dray.cli.terminal.status_line import StatusLine
     from dray.cli.views.text import pluralize
-    from dray.cli.workflows.storage.cleanup import summarize_volume_removal, try_fetch_inventory
+    from dray.cli.workflows.storage.cleanup import (
+        summarize_volume_removal,
+        tear_down,
+        try_fetch_inventory,
+    )
     from dray.deploy.removed import wait_until_project_gone
 
     before = await try_fetch_inventory(client) if args.volumes and not args.detach else None
-    reply = await client.remove_project(
-        project, write, remove_volumes=args.volumes, keep_volumes=sorted(kept)
-    )
+    reply: RemoveProjectResponse | TearDownProjectResponse
+    if selection is None:
+        reply = await client.remove_project(project, write, remove_volumes=args.volumes)
+    else:
+        reply = await tear_down(client, project, selection, write)
+        if kept := ", ".join(key.replace("@", " (anonymous)") for key in reply.unselected_volumes):
+            context.warn(
+                f"note: without {flags}, -v keeps the volumes that no active service uses: "
+                f"{kept}; `dray volume rm` removes them"
+            )
     print_warnings(context, reply.header)
     if args.detach:
         print(f"project {project}: stopping {pluralize(reply.tasks, 'task')}", file=context.out)

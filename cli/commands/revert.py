@@ -63,20 +63,21 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 async def _revert_service(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.base.connection import open_client
+    from dray.cli.base.connection import open_client, print_warnings
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.wait.converged import report_changes_and_wait
 
     name = parse_target(args.service, args, context, has_slot=False)
     async with open_client(context) as client:
         reply = await client.revert_service(name.project, name.service, args.revision)
+        print_warnings(context, reply.header)
         changes = () if reply.service is None else (reply.service,)
         view = ChangesView(name.project, 0, changes)
         return await report_changes_and_wait(client, context, args, name.project, view)
 
 
 async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.base.connection import open_client
+    from dray.cli.base.connection import open_client, print_warnings
     from dray.cli.terminal.confirm import require_confirmation
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.storage.snapshots import revert_with_data
@@ -97,6 +98,7 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
             )
         else:
             reply = await client.revert_project(project)
+        print_warnings(context, reply.header)
         kept = (
             f" ({', '.join(reply.kept_secrets[:_SECRETS_SHOWN_MAX])})" if reply.kept_secrets else ""
         )

@@ -264,6 +264,7 @@ async def _find_volumes(
     from dray.cli.core.storage import find_volumes_by_name
     from dray.cli.workflows.storage.inventory import fetch_inventory
     from dray.cli.workflows.storage.replicas import select_volume_copies
+    from dray.cli.workflows.storage.unowned import explain_unlisted
 
     known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
     volumes = []
@@ -276,7 +277,7 @@ async def _find_volumes(
                 hint="see `dray node ls`",
             )
         if not copies:
-            raise UsageError(f"no node has a volume {name}", hint="see `dray volume ls`")
+            raise await explain_unlisted(client, name)
         copies = select_volume_copies(name, copies, is_named=bool(nodes), is_removal=is_removal)
         if len(copies) > 1 and not nodes:
             where = ", ".join(node for node, _ in copies)
@@ -423,10 +424,15 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.workflows.storage.inventory import fetch_inventory
     from dray.cli.workflows.storage.operations import note_if_interrupted
     from dray.cli.workflows.storage.replicas import find_replicated_volume, move_replicated_volume
+    from dray.cli.workflows.storage.unowned import find_unowned
+    from dray.client import Write
 
     async with open_client(context) as client:
         if replicated := await find_replicated_volume(client, args.volume):
             return await move_replicated_volume(client, context, replicated, args.target)
+        if unowned := await find_unowned(client, args.volume):  # the leader explains its refusal
+            project, write = args.volume.partition("/")[0], Write(dry_run=True)
+            await client.move_volume(project, unowned, args.target, write)
         source, volume = await _find_one_volume(client, context, args, args.volume, is_sure=True)
         if not volume.project:
             raise UsageError(f"{args.volume} belongs to no project: copy it by `dray volume cp`")

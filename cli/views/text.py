@@ -6,6 +6,7 @@ import datetime
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from dray.units import format_size
 from dray.views.text import (
     CRASH_LOOP_LABEL,
     enum_name,
@@ -40,7 +41,6 @@ __all__ = [
     "task_state_label",
 ]
 
-_BYTE_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
 _AGE_UNITS: Final = ((86_400.0, "d"), (3_600.0, "h"), (60.0, "min"), (1.0, "s"))
 
 
@@ -68,15 +68,6 @@ def format_age(unix_s: float, now_s: float) -> str:
         if elapsed_s >= step_s:
             return f"{elapsed_s / step_s:.0f} {unit}"
     return "0 s"
-
-
-def format_size(size: int) -> str:
-    """Return a size with three digits at most: "512 MiB"."""
-    value, unit = float(size), 0
-    while value >= 1000 and unit < len(_BYTE_UNITS) - 1:
-        value, unit = value / 1024, unit + 1
-    digits = 0 if unit == 0 or value >= 100 else 1
-    return f"{value:.{digits}f} {_BYTE_UNITS[unit]}"
 
 
 def format_cpu_millis(millis: int) -> str:

@@ -110,6 +110,7 @@ class BlockingCalls(BlockingCore):
     start_web_login = wrap_call(Client.start_web_login)
     stop_run = wrap_call(Client.stop_run)
     stream_logs = wrap_stream(Client.stream_logs)
+    tear_down_project = wrap_call(Client.tear_down_project)
     test_alert_target = wrap_call(Client.test_alert_target)
     transfer_volume = wrap_stream(Client.transfer_volume)
     update_cluster = wrap_call(Client.update_cluster)

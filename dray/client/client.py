@@ -493,6 +493,15 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, WebCalls, ChunkedProjectCall
         )
         return await self._call_write(request, write, views.RemoveProjectResponse)
 
+    async def tear_down_project(
+        self, project: str, selection: views.ServiceSelection, write: Write = DEFAULT_WRITE
+    ) -> views.TearDownProjectResponse:
+        """Remove a project with the volumes that its selected services use."""
+        request = cluster_pb2.TearDownProjectRequest(
+            project=project, selection=to_proto(selection, cluster_pb2.ServiceSelection)
+        )
+        return await self._call_write(request, write, views.TearDownProjectResponse)
+
     # --- services ---
 
     async def get_service(

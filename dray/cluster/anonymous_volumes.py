@@ -37,3 +37,8 @@ def parse_anonymous_key(key: str) -> AnonymousVolumeKey | None:
     """Return the parts of a volume's key; None: it is not that of an anonymous volume."""
     match = _KEY_PATTERN.fullmatch(key)
     return AnonymousVolumeKey(match[1], int(match[2]), match[3], match[4]) if match else None
+
+
+def is_generated_name(name: str) -> bool:
+    """Return whether a volume has a name that Docker gives to anonymous ones."""
+    return len(name) == 64 and not name.strip("0123456789abcdef")

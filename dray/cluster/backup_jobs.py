@@ -77,10 +77,12 @@ class BackupSource:
     Attributes:
         name: Docker's name of the volume, or an absolute path.
         tags: The tags of its snapshot.
+        is_external: The project uses the volume without owning it.
     """
 
     name: str
     tags: tuple[str, ...] = ()
+    is_external: bool = False
 
 
 @dataclass(frozen=True, slots=True)

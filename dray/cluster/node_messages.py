@@ -324,6 +324,10 @@ class NodeVolume:
             database.
         is_unreadable: Its files are in a storage pool that is missing, cannot be mounted, or lacks
             them.
+        is_adopted: The project did not create its data, so a removal of the project never deletes
+            it.
+        is_releasable: Of an adopted volume: a removal takes the project's labels from it; it is
+            then not reported.
     """
 
     project: str
@@ -335,6 +339,8 @@ class NodeVolume:
     is_dispensable: bool = False
     has_database: bool = False
     is_unreadable: bool = False
+    is_adopted: bool = False
+    is_releasable: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,11 @@ async def retry_after_removal(
     try:
         return await call()
     except FailedPrecondition as refused:
-        if not await _is_being_removed(client, project):
+        try:
+            summary = (await client.get_project(project)).project
+        except NotFound:  # it has gone just now, or has never existed
+            return await call()
+        if summary is None or not summary.is_removing:
             raise
         output.warn(f"project {project} is being removed: waiting for that")
         try:
@@ -46,15 +50,6 @@ async def retry_after_removal(
         except TimeoutError:
             raise refused from None
     return await call()
-
-
-async def _is_being_removed(client: Client, project: str) -> bool:
-    """Return whether a project is being removed, or has gone just now."""
-    try:
-        summary = (await client.get_project(project)).project
-    except NotFound:
-        return True
-    return summary is not None and summary.is_removing
 
 
 async def wait_until_project_gone(

@@ -185,6 +185,8 @@ class ProjectParts:
         member_services: The project's services whose replicas are members of a set, on any node.
         adoptable_volumes: Names of Docker volumes that the node takes over for the project, whoever
             has created them.
+        tenant_volumes: Keys of the volumes that a tenant has named: the node refuses one from
+            outside the cluster.
         held_services: Services with tasks on this node whose new connections wait for a stopped
             task's successor.
     """
@@ -199,6 +201,7 @@ class ProjectParts:
     member_services: tuple[MemberService, ...] = ()
     adoptable_volumes: tuple[str, ...] = ()
     held_services: tuple[str, ...] = ()
+    tenant_volumes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

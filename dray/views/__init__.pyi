@@ -133,7 +133,9 @@ from .projects import ScaleServicesResponse as ScaleServicesResponse
 from .projects import SecretTime as SecretTime
 from .projects import Service as Service
 from .projects import ServiceChange as ServiceChange
+from .projects import ServiceSelection as ServiceSelection
 from .projects import SpecChange as SpecChange
+from .projects import TearDownProjectResponse as TearDownProjectResponse
 from .replicas import CancelVolumeOperationResponse as CancelVolumeOperationResponse
 from .replicas import ForkVolumeResponse as ForkVolumeResponse
 from .replicas import ListReplicatedVolumesResponse as ListReplicatedVolumesResponse

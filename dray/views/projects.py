@@ -39,7 +39,9 @@ __all__ = [
     "SecretTime",
     "Service",
     "ServiceChange",
+    "ServiceSelection",
     "SpecChange",
+    "TearDownProjectResponse",
 ]
 
 
@@ -299,6 +301,41 @@ class RemoveProjectResponse:
     tasks: int = 0
     volumes: tuple[str, ...] = ()
     is_repeated: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceSelection:
+    """What the caller's Compose file and profiles select.
+
+    Attributes:
+        services: The active services.
+        volumes: Keys of the volumes that they mount.
+        inactive_services: The services of inactive profiles.
+    """
+
+    services: tuple[str, ...] = ()
+    volumes: tuple[str, ...] = ()
+    inactive_services: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class TearDownProjectResponse:
+    """What the removal does, and which volumes it keeps.
+
+    Attributes:
+        header: The response header.
+        tasks: Number of tasks that are being stopped.
+        volumes: Docker volumes that are removed if the project has created them, by name.
+        is_repeated: The same `request_id` had been carried out before.
+        unselected_volumes: Keys of the volumes that no selected service mounts; "db@" stands for
+            the anonymous ones of db.
+    """
+
+    header: ResponseHeader = NO_HEADER
+    tasks: int = 0
+    volumes: tuple[str, ...] = ()
+    is_repeated: bool = False
+    unselected_volumes: tuple[str, ...] = ()
 
 
 class RolloutState(enum.Enum):

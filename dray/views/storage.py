@@ -154,15 +154,18 @@ class DataQuery:
         names: Docker's names of volumes, and absolute paths; at most 1,000.
         compose_project: Also report what the containers of this `docker compose` project write to;
             empty: none.
+        with_orphans: Also report the newest anonymous volumes with a database that no container or
+            other project has.
     """
 
     names: tuple[str, ...] = ()
     compose_project: str = ""
+    with_orphans: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class DataWriter:
-    """A container that is no task of the cluster, and has a volume or a path mounted writable.
+    """A container that has a volume or a path mounted writable.
 
     Attributes:
         container: Its name.
@@ -172,6 +175,7 @@ class DataWriter:
         is_running: It runs, is paused, or is being restarted.
         server_directory: The directory in the mount on which it runs a known database server;
             empty: it runs none.
+        is_task: It is a task's container; only those that run a database server are listed.
     """
 
     container: str
@@ -180,6 +184,7 @@ class DataWriter:
     target: str = ""
     is_running: bool = False
     server_directory: str = ""
+    is_task: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +200,9 @@ class DataEntry:
         modified_unix_s: When the newest of those files was modified; 0: unknown.
         is_remote: It is not on the node's own disks, and was not read.
         project: The project that owns the volume; empty: none.
-        writers: The containers outside the cluster that may write to it, at most 10.
+        writers: The database servers and foreign containers that may write to it, at most 10.
+        database_directory: The directory of `database`, relative to the volume or the path: "." or
+            "18/docker".
     """
 
     name: str
@@ -207,6 +214,7 @@ class DataEntry:
     is_remote: bool = False
     project: str = ""
     writers: tuple[DataWriter, ...] = ()
+    database_directory: str = ""
 
 
 @dataclass(frozen=True, slots=True)

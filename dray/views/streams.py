@@ -266,6 +266,9 @@ class VolumeTarget:
             before wire minor 8 empty the volume first. Refused while a container mounts it.
         made: The spec to create it from if it is missing; set by the scheduler, from the project.
         is_new: With `is_emptied`: refused if the volume exists. Since wire minor 8.
+        is_adopted: A volume that is created from `made` is the copy of an adopted one; set by the
+            scheduler.
+        is_external: The project uses it without owning it, and it must exist; set by the scheduler.
     """
 
     node: str
@@ -274,6 +277,8 @@ class VolumeTarget:
     is_emptied: bool = False
     made: VolumeSpec | None = None
     is_new: bool = False
+    is_adopted: bool = False
+    is_external: bool = False
 
 
 @dataclass(frozen=True, slots=True)

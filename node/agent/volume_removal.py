@@ -17,6 +17,7 @@ from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     filter_removable_volumes,
     is_adopted,
+    is_releasable,
 )
 from dray.node.runtime.interface import Runtime
 from dray.node.system.signals import ChangeSignal
@@ -77,10 +78,11 @@ class VolumeRemover:
             self._log.info("volumes not removed", project=project, reason="tasks are still here")
             return
         volumes = await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id))
-        adopted = {volume.name for volume in volumes if is_adopted(volume)}
+        adopted = {volume.name: volume for volume in volumes if is_adopted(volume)}
         for name in filter_removable_volumes(names, volumes, project, cluster_id):
             if name in adopted:
-                await self._runtime.label_volume(name, ())
+                if is_releasable(adopted[name]):
+                    await self._runtime.label_volume(name, ())
                 self._log.info("adopted volume kept", project=project, volume=name)
                 continue
             refused = await self._runtime.remove_volume(name)

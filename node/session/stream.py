@@ -567,6 +567,8 @@ class Session:
         reason = "" if refused is None else refused.reason
         if refused is not None:
             self._parts.log.warning("assignment refused", reason=refused.reason)
+        else:
+            self._agent.volume_keeping.note_assignment(message.projects)
         await self._send(AssignmentResult(*assignment.version, refused is None, reason))
         was_retried = assignment.version == self._missing_spec_version
         if refused is not None and refused.kind is RejectionKind.SPEC_MISSING and not was_retried:

@@ -10,13 +10,12 @@ from collections.abc import Iterable, Sequence
 
 from dray.daemon.log import Logger
 from dray.errors import DrayError
-from dray.model import ProjectParts, VolumeSpec, is_in_engine, string_map
+from dray.model import ProjectParts, VolumeSpec, is_in_engine
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import (
-    LABEL_VOLUME_ADOPTED,
     LABEL_VOLUME_CLUSTER,
-    LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
+    build_adoption_labels,
 )
 from dray.node.runtime.interface import Runtime, Volume
 from dray.templates.swarm import could_expand_to
@@ -67,8 +66,7 @@ class VolumeAdopter:
             return False
         owner = {LABEL_VOLUME_CLUSTER: cluster_id, LABEL_VOLUME_PROJECT: project}
         if not owner.items() <= set(volume.labels):  # else a task has just created it
-            labels = {**owner, LABEL_VOLUME_KEY: key, LABEL_VOLUME_ADOPTED: "true"}
-            await self._runtime.label_volume(name, string_map(labels))
+            await self._runtime.label_volume(name, build_adoption_labels(cluster_id, project, key))
             self._log.info("volume adopted", project=project, volume=name)
         return True
 

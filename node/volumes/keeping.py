@@ -17,13 +17,15 @@ from typing import Final
 from dray.cluster.node_messages import KeptVolumeReport, NodeVolume
 from dray.daemon.log import Logger
 from dray.errors import DrayError
+from dray.model import ProjectParts
 from dray.names import ClusterId
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_KEY,
     LABEL_VOLUME_PROJECT,
+    is_foreign,
 )
-from dray.node.runtime.interface import Runtime
+from dray.node.runtime.interface import RefusalKind, Refused, Runtime
 from dray.node.system.signals import ChangeSignal, wait_at_most
 from dray.node.volumes.adoption import VolumeAdopter
 from dray.utils.atomic_files import write_file
@@ -50,6 +52,7 @@ class VolumeKeeping:
         self._released: frozenset[str] = frozenset()
         self._order: frozenset[str] | None = None  # the leader's, until it is applied
         self._used: set[str] = set()  # by new containers, since the last pass
+        self._adoptable: set[tuple[str, str]] = set()
         self._stored: dict[str, object] = {}
         self._report: KeptVolumeReport | None = None
         self._report_changed = ChangeSignal()
@@ -64,6 +67,27 @@ class VolumeKeeping:
         self._used.update(names)
         self.adopter.mark_used(names)
         self._volumes_changed.notify()
+
+    def note_assignment(self, projects: Iterable[ProjectParts]) -> None:
+        """Have volumes adopted at once that running tasks use already, as after an upgrade."""
+        adoptable = {
+            (parts.project, name) for parts in projects for name in parts.adoptable_volumes
+        }
+        if adoptable - self._adoptable:
+            self._volumes_changed.notify()
+        self._adoptable = adoptable
+
+    async def refuse_foreign(
+        self, parts: ProjectParts, mounted: Collection[str], cluster_id: ClusterId
+    ) -> Refused | None:
+        """Refuse a tenant's volume from outside the cluster, unless a task has used it before."""
+        named = {spec.name for spec in parts.volumes if spec.key in parts.tenant_volumes}
+        for name in sorted(named.intersection(mounted) - self._external - self._used):
+            volume = await self._runtime.find_volume(name)
+            if volume is not None and is_foreign(volume, parts.project, cluster_id):
+                text = f"the name {name} is not available to a tenant: give the volume another one"
+                return Refused(RefusalKind.NAME_TAKEN, text)
+        return None
 
     async def send_reports(self, send: Callable[[KeptVolumeReport], Awaitable[None]]) -> None:
         """Send the report, and again after each change or order, until cancelled."""

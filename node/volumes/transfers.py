@@ -9,7 +9,7 @@ import os
 import sys
 from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.daemon.log import Logger
@@ -19,6 +19,7 @@ from dray.names import ClusterId
 from dray.node.runtime.core.volumes import (
     LABEL_VOLUME_CLUSTER,
     LABEL_VOLUME_PROJECT,
+    build_adoption_labels,
     build_volume_request,
 )
 from dray.node.runtime.interface import Runtime
@@ -269,7 +270,7 @@ class VolumeTransfers:
                 f"volume {target.name} does not belong to a project of the cluster"
             )
         if await self._runtime.volume_exists(target.name):
-            if not await self._belongs_to_project(target):
+            if not (target.is_external or await self._belongs_to_project(target)):
                 raise FailedPrecondition(
                     f"volume {target.name} on this node does not belong to project {target.project}"
                 )
@@ -284,8 +285,13 @@ class VolumeTransfers:
                 f"the data of volume {target.name} is not stored by this node's Docker Engine",
                 hint="copy its files with `dray volume cp`",
             )
+        if target.is_adopted:  # like the original, it has the project's labels only as added ones
+            request = replace(request, labels=target.made.labels)
         if (refused := await self._runtime.ensure_volume(request)) is not None:
             raise FailedPrecondition(refused.message)
+        if target.is_adopted:
+            labels = build_adoption_labels(cluster_id, target.project, target.made.key)
+            await self._runtime.label_volume(target.name, labels)
         return True
 
     async def _belongs_to_project(self, target: VolumeTarget) -> bool:

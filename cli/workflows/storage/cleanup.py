@@ -13,14 +13,15 @@ from dray.cli.workflows.storage.inventory import (
     fetch_inventory,
 )
 from dray.cluster.anonymous_volumes import parse_anonymous_key
-from dray.errors import DrayError, NotFound
-from dray.views import StorageRemoval
+from dray.cluster.volume_selection import list_unselected_volumes
+from dray.errors import DrayError, ErrorCode, NotFound
+from dray.views import StorageRemoval, TearDownProjectResponse
 from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
     from dray.cli.core.storage import NodePrunePlan
-    from dray.client import Client
-    from dray.views import Task
+    from dray.client import Client, Write
+    from dray.views import ServiceSelection, Task
 
 
 _NAMES_SHOWN_MAX: Final = 10
@@ -42,6 +43,28 @@ async def try_fetch_inventory(client: Client, nodes: Collection[str] = ()) -> St
         )
     except DrayError as error:
         return StorageInventory({}, (error.message,))
+
+
+async def tear_down(
+    client: Client, project: str, selection: ServiceSelection, write: Write
+) -> TearDownProjectResponse:
+    """Remove a project with its selected volumes; an older leader is told which ones to keep."""
+    try:
+        return await client.tear_down_project(project, selection, write)
+    except DrayError as error:
+        if error.code is not ErrorCode.UNIMPLEMENTED:
+            raise
+    spec = (await client.get_project(project, with_environment=False)).spec
+    assert spec is not None
+    inventory = await try_fetch_inventory(client)
+    volumes = (volume for node in inventory.storage_by_node.values() for volume in node.volumes)
+    stored = {volume.key for volume in volumes if volume.project == project}
+    is_complete = not inventory.skipped_node_messages
+    kept = list_unselected_volumes(spec, selection, stored, is_complete=is_complete)
+    reply = await client.remove_project(project, write, remove_volumes=True, keep_volumes=kept)
+    return TearDownProjectResponse(
+        reply.header, reply.tasks, reply.volumes, unselected_volumes=kept
+    )
 
 
 async def note_kept_anonymous_volumes(
@@ -85,10 +108,10 @@ def summarize_volume_removal(
                 cause = (
                     f"it holds replaced data; `dray volume rm {project}/{volume.key}` removes it"
                 )
-            elif volume.project == project:
-                cause = "no selected service uses it, or another project declares it"
             elif volume.name in requested:
                 cause = "this project did not create it"
+            elif volume.project == project:
+                cause = "no selected service uses it, or another project declares it"
             else:
                 continue
             kept.add(volume.name)

@@ -537,8 +537,11 @@ class BackupSource(_message.Message):
 
     NAME_FIELD_NUMBER: _builtins.int
     TAGS_FIELD_NUMBER: _builtins.int
+    IS_EXTERNAL_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of the volume, or an absolute path."""
+    is_external: _builtins.bool
+    """The project uses the volume without owning it."""
     @_builtins.property
     def tags(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The tags of its snapshot."""
@@ -548,10 +551,11 @@ class BackupSource(_message.Message):
         *,
         name: _builtins.str = ...,
         tags: _abc.Iterable[_builtins.str] | None = ...,
+        is_external: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "tags", b"tags"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_external", b"is_external", "name", b"name", "tags", b"tags"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

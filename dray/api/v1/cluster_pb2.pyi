@@ -2130,6 +2130,126 @@ class RemoveProjectResponse(_message.Message):
 Global___RemoveProjectResponse: _TypeAlias = RemoveProjectResponse  # noqa: Y015
 
 @_typing.final
+class ServiceSelection(_message.Message):
+    """What the caller's Compose file and profiles select."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICES_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    INACTIVE_SERVICES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The active services."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Keys of the volumes that they mount."""
+
+    @_builtins.property
+    def inactive_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The services of inactive profiles."""
+
+    def __init__(
+        self,
+        *,
+        services: _abc.Iterable[_builtins.str] | None = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+        inactive_services: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["inactive_services", b"inactive_services", "services", b"services", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ServiceSelection: _TypeAlias = ServiceSelection  # noqa: Y015
+
+@_typing.final
+class TearDownProjectRequest(_message.Message):
+    """Asks for the end of a project, and of the volumes of its selected services."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    WRITE_FIELD_NUMBER: _builtins.int
+    PROJECT_FIELD_NUMBER: _builtins.int
+    SELECTION_FIELD_NUMBER: _builtins.int
+    project: _builtins.str
+    """Its name."""
+    @_builtins.property
+    def header(self) -> _types_pb2.RequestHeader:
+        """Who asks."""
+
+    @_builtins.property
+    def write(self) -> _types_pb2.WriteOptions:
+        """How it is written. `if_revision` is the project's."""
+
+    @_builtins.property
+    def selection(self) -> Global___ServiceSelection:
+        """The services whose volumes are removed. External and adopted ones stay."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.RequestHeader | None = ...,
+        write: _types_pb2.WriteOptions | None = ...,
+        project: _builtins.str = ...,
+        selection: Global___ServiceSelection | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "selection", b"selection", "write", b"write"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "project", b"project", "selection", b"selection", "write", b"write"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TearDownProjectRequest: _TypeAlias = TearDownProjectRequest  # noqa: Y015
+
+@_typing.final
+class TearDownProjectResponse(_message.Message):
+    """What the removal does, and which volumes it keeps."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    TASKS_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
+    IS_REPEATED_FIELD_NUMBER: _builtins.int
+    UNSELECTED_VOLUMES_FIELD_NUMBER: _builtins.int
+    tasks: _builtins.int
+    """Number of tasks that are being stopped."""
+    is_repeated: _builtins.bool
+    """The same `request_id` had been carried out before."""
+    @_builtins.property
+    def header(self) -> _types_pb2.ResponseHeader:
+        """The response header."""
+
+    @_builtins.property
+    def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Docker volumes that are removed if the project has created them, by name."""
+
+    @_builtins.property
+    def unselected_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Keys of the volumes that no selected service mounts; "db@" stands for the anonymous ones of db."""
+
+    def __init__(
+        self,
+        *,
+        header: _types_pb2.ResponseHeader | None = ...,
+        tasks: _builtins.int = ...,
+        volumes: _abc.Iterable[_builtins.str] | None = ...,
+        is_repeated: _builtins.bool = ...,
+        unselected_volumes: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "is_repeated", b"is_repeated", "tasks", b"tasks", "unselected_volumes", b"unselected_volumes", "volumes", b"volumes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TearDownProjectResponse: _TypeAlias = TearDownProjectResponse  # noqa: Y015
+
+@_typing.final
 class GetServiceRequest(_message.Message):
     """Asks for one service."""
 

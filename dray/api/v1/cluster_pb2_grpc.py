@@ -155,6 +155,11 @@ class ClusterServiceStub(object):
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveProjectRequest.SerializeToString,
                 response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveProjectResponse.FromString,
                 _registered_method=True)
+        self.TearDownProject = channel.unary_unary(
+                '/dray.api.v1.ClusterService/TearDownProject',
+                request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.TearDownProjectRequest.SerializeToString,
+                response_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.TearDownProjectResponse.FromString,
+                _registered_method=True)
         self.GetService = channel.unary_unary(
                 '/dray.api.v1.ClusterService/GetService',
                 request_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.GetServiceRequest.SerializeToString,
@@ -791,6 +796,14 @@ class ClusterServiceServicer(object):
 
     def RemoveProject(self, request, context):
         """Stops and removes all of a project.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def TearDownProject(self, request, context):
+        """Removes a project with the volumes of some services, as `docker compose down --volumes` does.
+        Older schedulers answer UNIMPLEMENTED.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -1577,6 +1590,11 @@ def add_ClusterServiceServicer_to_server(servicer, server):
                     servicer.RemoveProject,
                     request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveProjectRequest.FromString,
                     response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.RemoveProjectResponse.SerializeToString,
+            ),
+            'TearDownProject': grpc.unary_unary_rpc_method_handler(
+                    servicer.TearDownProject,
+                    request_deserializer=dray_dot_api_dot_v1_dot_cluster__pb2.TearDownProjectRequest.FromString,
+                    response_serializer=dray_dot_api_dot_v1_dot_cluster__pb2.TearDownProjectResponse.SerializeToString,
             ),
             'GetService': grpc.unary_unary_rpc_method_handler(
                     servicer.GetService,
@@ -2693,6 +2711,33 @@ class ClusterService(object):
             '/dray.api.v1.ClusterService/RemoveProject',
             dray_dot_api_dot_v1_dot_cluster__pb2.RemoveProjectRequest.SerializeToString,
             dray_dot_api_dot_v1_dot_cluster__pb2.RemoveProjectResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def TearDownProject(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/dray.api.v1.ClusterService/TearDownProject',
+            dray_dot_api_dot_v1_dot_cluster__pb2.TearDownProjectRequest.SerializeToString,
+            dray_dot_api_dot_v1_dot_cluster__pb2.TearDownProjectResponse.FromString,
             options,
             channel_credentials,
             insecure,

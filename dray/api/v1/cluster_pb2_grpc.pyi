@@ -101,6 +101,10 @@ class ClusterServiceStub:
     """Lists projects by name."""
     RemoveProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.RemoveProjectRequest, _cluster_pb2.RemoveProjectResponse]
     """Stops and removes all of a project."""
+    TearDownProject: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.TearDownProjectRequest, _cluster_pb2.TearDownProjectResponse]
+    """Removes a project with the volumes of some services, as `docker compose down --volumes` does.
+    Older schedulers answer UNIMPLEMENTED.
+    """
     GetService: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.GetServiceRequest, _cluster_pb2.GetServiceResponse]
     """Returns one service with its newest revision."""
     ListServices: _grpc.UnaryUnaryMultiCallable[_cluster_pb2.ListServicesRequest, _cluster_pb2.ListServicesResponse]
@@ -361,6 +365,10 @@ class ClusterServiceAsyncStub(ClusterServiceStub):
     """Lists projects by name."""
     RemoveProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.RemoveProjectRequest, _cluster_pb2.RemoveProjectResponse]  # type: ignore[assignment]
     """Stops and removes all of a project."""
+    TearDownProject: _aio.UnaryUnaryMultiCallable[_cluster_pb2.TearDownProjectRequest, _cluster_pb2.TearDownProjectResponse]  # type: ignore[assignment]
+    """Removes a project with the volumes of some services, as `docker compose down --volumes` does.
+    Older schedulers answer UNIMPLEMENTED.
+    """
     GetService: _aio.UnaryUnaryMultiCallable[_cluster_pb2.GetServiceRequest, _cluster_pb2.GetServiceResponse]  # type: ignore[assignment]
     """Returns one service with its newest revision."""
     ListServices: _aio.UnaryUnaryMultiCallable[_cluster_pb2.ListServicesRequest, _cluster_pb2.ListServicesResponse]  # type: ignore[assignment]
@@ -762,6 +770,16 @@ class ClusterServiceServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_cluster_pb2.RemoveProjectResponse, _abc.Awaitable[_cluster_pb2.RemoveProjectResponse]]:
         """Stops and removes all of a project."""
+
+    @_abc_1.abstractmethod
+    def TearDownProject(
+        self,
+        request: _cluster_pb2.TearDownProjectRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_cluster_pb2.TearDownProjectResponse, _abc.Awaitable[_cluster_pb2.TearDownProjectResponse]]:
+        """Removes a project with the volumes of some services, as `docker compose down --volumes` does.
+        Older schedulers answer UNIMPLEMENTED.
+        """
 
     @_abc_1.abstractmethod
     def GetService(

@@ -1116,6 +1116,8 @@ class NodeVolume(_message.Message):
     IS_DISPENSABLE_FIELD_NUMBER: _builtins.int
     HAS_DATABASE_FIELD_NUMBER: _builtins.int
     IS_UNREADABLE_FIELD_NUMBER: _builtins.int
+    IS_ADOPTED_FIELD_NUMBER: _builtins.int
+    IS_RELEASABLE_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
     key: _builtins.str
@@ -1134,6 +1136,10 @@ class NodeVolume(_message.Message):
     """Of an anonymous volume that is not dispensable: it has the files of a database."""
     is_unreadable: _builtins.bool
     """Its files are in a storage pool that is missing, cannot be mounted, or lacks them."""
+    is_adopted: _builtins.bool
+    """The project did not create its data, so a removal of the project never deletes it."""
+    is_releasable: _builtins.bool
+    """Of an adopted volume: a removal takes the project's labels from it; it is then not reported."""
     def __init__(
         self,
         *,
@@ -1146,10 +1152,12 @@ class NodeVolume(_message.Message):
         is_dispensable: _builtins.bool = ...,
         has_database: _builtins.bool = ...,
         is_unreadable: _builtins.bool = ...,
+        is_adopted: _builtins.bool = ...,
+        is_releasable: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "has_database", b"has_database", "is_dispensable", b"is_dispensable", "is_unreadable", b"is_unreadable", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_unix_s", b"created_unix_s", "driver", b"driver", "has_database", b"has_database", "is_adopted", b"is_adopted", "is_dispensable", b"is_dispensable", "is_releasable", b"is_releasable", "is_unreadable", b"is_unreadable", "key", b"key", "name", b"name", "project", b"project", "used_unix_s", b"used_unix_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3413,8 +3421,11 @@ class DataQuery(_message.Message):
 
     NAMES_FIELD_NUMBER: _builtins.int
     COMPOSE_PROJECT_FIELD_NUMBER: _builtins.int
+    WITH_ORPHANS_FIELD_NUMBER: _builtins.int
     compose_project: _builtins.str
     """Also report what the containers of this `docker compose` project write to; empty: none."""
+    with_orphans: _builtins.bool
+    """Also report the newest anonymous volumes with a database that no container or other project has."""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Docker's names of volumes, and absolute paths; at most 1,000."""
@@ -3424,10 +3435,11 @@ class DataQuery(_message.Message):
         *,
         names: _abc.Iterable[_builtins.str] | None = ...,
         compose_project: _builtins.str = ...,
+        with_orphans: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["compose_project", b"compose_project", "names", b"names"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["compose_project", b"compose_project", "names", b"names", "with_orphans", b"with_orphans"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3488,6 +3500,7 @@ class DataEntry(_message.Message):
     IS_REMOTE_FIELD_NUMBER: _builtins.int
     PROJECT_FIELD_NUMBER: _builtins.int
     WRITERS_FIELD_NUMBER: _builtins.int
+    DATABASE_DIRECTORY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """Docker's name of the volume, or the path."""
     has_content: _builtins.bool
@@ -3504,9 +3517,11 @@ class DataEntry(_message.Message):
     """It is not on the node's own disks, and was not read."""
     project: _builtins.str
     """The project that owns the volume; empty: none."""
+    database_directory: _builtins.str
+    """The directory of `database`, relative to the volume or the path: "." or "18/docker"."""
     @_builtins.property
     def writers(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataWriter]:
-        """The containers outside the cluster that may write to it, at most 10."""
+        """The database servers and foreign containers that may write to it, at most 10."""
 
     def __init__(
         self,
@@ -3520,10 +3535,11 @@ class DataEntry(_message.Message):
         is_remote: _builtins.bool = ...,
         project: _builtins.str = ...,
         writers: _abc.Iterable[Global___DataWriter] | None = ...,
+        database_directory: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "has_content", b"has_content", "is_partial", b"is_partial", "is_remote", b"is_remote", "modified_unix_s", b"modified_unix_s", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "writers", b"writers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["database", b"database", "database_directory", b"database_directory", "has_content", b"has_content", "is_partial", b"is_partial", "is_remote", b"is_remote", "modified_unix_s", b"modified_unix_s", "name", b"name", "project", b"project", "size_bytes", b"size_bytes", "writers", b"writers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -3531,7 +3547,7 @@ Global___DataEntry: _TypeAlias = DataEntry  # noqa: Y015
 
 @_typing.final
 class DataWriter(_message.Message):
-    """A container that is no task of the cluster, and has a volume or a path mounted writable.
+    """A container that has a volume or a path mounted writable.
     python: required=container
     """
 
@@ -3543,6 +3559,7 @@ class DataWriter(_message.Message):
     TARGET_FIELD_NUMBER: _builtins.int
     IS_RUNNING_FIELD_NUMBER: _builtins.int
     SERVER_DIRECTORY_FIELD_NUMBER: _builtins.int
+    IS_TASK_FIELD_NUMBER: _builtins.int
     container: _builtins.str
     """Its name."""
     project: _builtins.str
@@ -3555,6 +3572,8 @@ class DataWriter(_message.Message):
     """It runs, is paused, or is being restarted."""
     server_directory: _builtins.str
     """The directory in the mount on which it runs a known database server; empty: it runs none."""
+    is_task: _builtins.bool
+    """It is a task's container; only those that run a database server are listed."""
     def __init__(
         self,
         *,
@@ -3564,10 +3583,11 @@ class DataWriter(_message.Message):
         target: _builtins.str = ...,
         is_running: _builtins.bool = ...,
         server_directory: _builtins.str = ...,
+        is_task: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "is_running", b"is_running", "project", b"project", "server_directory", b"server_directory", "service", b"service", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["container", b"container", "is_running", b"is_running", "is_task", b"is_task", "project", b"project", "server_directory", b"server_directory", "service", b"service", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1150,6 +1150,7 @@ class ProjectParts(_message.Message):
     TRAFFIC_SHARES_FIELD_NUMBER: _builtins.int
     MEMBER_SERVICES_FIELD_NUMBER: _builtins.int
     ADOPTABLE_VOLUMES_FIELD_NUMBER: _builtins.int
+    TENANT_VOLUMES_FIELD_NUMBER: _builtins.int
     HELD_SERVICES_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """Name of the project."""
@@ -1190,6 +1191,10 @@ class ProjectParts(_message.Message):
         """Names of Docker volumes that the node takes over for the project, whoever has created them."""
 
     @_builtins.property
+    def tenant_volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Keys of the volumes that a tenant has named: the node refuses one from outside the cluster."""
+
+    @_builtins.property
     def held_services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Services with tasks on this node whose new connections wait for a stopped task's successor."""
 
@@ -1205,11 +1210,12 @@ class ProjectParts(_message.Message):
         traffic_shares: _abc.Iterable[Global___TrafficShare] | None = ...,
         member_services: _abc.Iterable[Global___MemberService] | None = ...,
         adoptable_volumes: _abc.Iterable[_builtins.str] | None = ...,
+        tenant_volumes: _abc.Iterable[_builtins.str] | None = ...,
         held_services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "held_services", b"held_services", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["adoptable_volumes", b"adoptable_volumes", "contents", b"contents", "creatable_volumes", b"creatable_volumes", "held_services", b"held_services", "member_services", b"member_services", "networks", b"networks", "project", b"project", "service_addresses", b"service_addresses", "tenant_volumes", b"tenant_volumes", "traffic_shares", b"traffic_shares", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -577,6 +577,8 @@ class VolumeTarget(_message.Message):
     IS_EMPTIED_FIELD_NUMBER: _builtins.int
     MADE_FIELD_NUMBER: _builtins.int
     IS_NEW_FIELD_NUMBER: _builtins.int
+    IS_ADOPTED_FIELD_NUMBER: _builtins.int
+    IS_EXTERNAL_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     """The node, by name or id."""
     name: _builtins.str
@@ -589,6 +591,10 @@ class VolumeTarget(_message.Message):
     """
     is_new: _builtins.bool
     """With `is_emptied`: refused if the volume exists. Since wire minor 8."""
+    is_adopted: _builtins.bool
+    """A volume that is created from `made` is the copy of an adopted one; set by the scheduler."""
+    is_external: _builtins.bool
+    """The project uses it without owning it, and it must exist; set by the scheduler."""
     @_builtins.property
     def made(self) -> _spec_pb2.VolumeSpec:
         """The spec to create it from if it is missing; set by the scheduler, from the project."""
@@ -602,10 +608,12 @@ class VolumeTarget(_message.Message):
         is_emptied: _builtins.bool = ...,
         made: _spec_pb2.VolumeSpec | None = ...,
         is_new: _builtins.bool = ...,
+        is_adopted: _builtins.bool = ...,
+        is_external: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["made", b"made"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_emptied", b"is_emptied", "is_new", b"is_new", "made", b"made", "name", b"name", "node", b"node", "project", b"project"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_adopted", b"is_adopted", "is_emptied", b"is_emptied", "is_external", b"is_external", "is_new", b"is_new", "made", b"made", "name", b"name", "node", b"node", "project", b"project"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -73,13 +73,21 @@ def find_source_problem(source: str, volume: VolumeSpec | None) -> tuple[str, st
     if volume is None:
         return "names no volume of the project", "use a key under `volumes:`, or an absolute path"
     if volume.external:
-        return "cannot back up an external volume", "set it in the owner's file"
+        return (
+            "cannot back up an external volume on a schedule",
+            f"set it in the owner's file, or {format_adoption_hint(volume)}",
+        )
     if volume.driver not in ("", "local"):
         message = f"cannot back up a volume of the driver {volume.driver[:100]}"
         return message, "use the storage system's own backups"
     if dict(volume.driver_opts).get("device"):
         return _describe_device(dict(volume.driver_opts))
     return _PLACEHOLDER_PROBLEM if value_scope(volume.name) is ValueScope.TASK else None
+
+
+def format_adoption_hint(volume: VolumeSpec) -> str:
+    """Return how a project takes over an external volume."""
+    return f"replace `external: true` by `name: {volume.name[:255]}`, so that `dray up` adopts it"
 
 
 def _describe_device(options: dict[str, str]) -> tuple[str, str]:

@@ -136,6 +136,14 @@ def identify_engine(container: ContainerSpec) -> str:
     return ""
 
 
+def guess_engine(container: ContainerSpec) -> str:
+    """Like `identify_engine`, but also by the name of an image whose command is not known."""
+    name = get_image_name(container)
+    is_postgres = name.startswith(("postg", "pgvector", "timescaledb"))
+    by_image = "PostgreSQL" if is_postgres else _ENGINE_BY_IMAGE.get(name, "")
+    return identify_engine(container) or by_image
+
+
 def identify_program(container: ContainerSpec) -> str:
     """Return a value that is equal for containers of one image that differ only in options.
 
@@ -174,7 +182,7 @@ def _split_commands(container: ContainerSpec) -> Iterator[tuple[str, list[str]]]
 def locate_database(container: ContainerSpec, mount: Mount) -> str:
     """Return the directory in a volume where a server has its files, if its spec chooses one."""
     subpath = mount.volume.subpath if mount.volume else ""
-    moved = _find_chosen_directory(container)
+    moved = find_chosen_directory(container)
     target = f"{mount.target.rstrip('/')}/"
     inner = moved.removeprefix(target) if moved.startswith(target) else ""
     return posixpath.normpath(posixpath.join(subpath, inner))
@@ -189,7 +197,7 @@ def _get_pgdata(container: ContainerSpec) -> str:
     return next((v.value for v in container.environment if v.name == "PGDATA"), None) or ""
 
 
-def _find_chosen_directory(container: ContainerSpec) -> str:
+def find_chosen_directory(container: ContainerSpec) -> str:
     """Return the data directory that a server's options or `PGDATA` name; empty: the default."""
     for program, options in _split_commands(container):
         is_passed_on = program.startswith("-") and get_image_name(container) in _SERVER_IMAGES
@@ -201,7 +209,7 @@ def _find_chosen_directory(container: ContainerSpec) -> str:
 
 
 def _find_data_directory_mounts(container: ContainerSpec) -> list[Mount]:
-    if container.mounts and (chosen := _find_chosen_directory(container)):
+    if container.mounts and (chosen := find_chosen_directory(container)):
         above = [m for m in container.mounts if f"{chosen}/".startswith(f"{m.target.rstrip('/')}/")]
         if above:
             return [max(above, key=lambda mount: len(mount.target))]

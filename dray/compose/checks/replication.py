@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from dray.compose.checks.backups import format_adoption_hint
 from dray.compose.schema.xdray_keys import COPIES_MAX, X_DRAY_KEY
 from dray.model import (
     GLOBAL_KINDS,
@@ -123,7 +124,10 @@ def find_value_problems(project: ProjectSpec) -> Iterator[ReplicationProblem]:
 def find_replication_obstacle(volume: VolumeSpec) -> tuple[str, str] | None:
     """Return the message and hint if a volume cannot have replicas."""
     if volume.external:
-        return "cannot replicate an external volume", "set it in the owner's file"
+        return (
+            "cannot replicate an external volume",
+            f"set it in the owner's file, or {format_adoption_hint(volume)}",
+        )
     if volume.driver not in ("", "local"):
         message = f"cannot replicate a volume of the driver {volume.driver[:100]}"
         return message, "remove `driver`, or use the storage system's own replication"

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from dray.compose import Position, Problem
+from dray.compose.checks.databases import find_database_mounts
 from dray.compose.mounts.local_mounts import LocalMountSources, MountSourceKind
 from dray.compose.parse.tree import mark_at
 from dray.model import GLOBAL_KINDS, ConstraintOp, Mount, MountKind, ProjectSpec, ServiceSpec
@@ -240,7 +241,7 @@ class _MountPlanner:
             return ""
         source = self._sources.read_source(bind.mount.source)
         if bind.path not in self._deployed_paths:
-            return "warning: created empty on the node that runs the service, and kept there"
+            return "warning: kept on the service's node, and created empty unless a node has it"
         if not source.has_content:
             return ""
         note = "warning: already mounted from the node's disk, and not copied from this host"
@@ -309,6 +310,9 @@ class _MountPlanner:
     def _explain_not_copied(self, bind: ServiceBindMount) -> tuple[str, str]:
         """Return why a source with content is not copied, and the closest fix."""
         source = self._sources.read_source(bind.mount.source)
+        if bind.mount in find_database_mounts(bind.service.task.container):
+            fix = "copy it into a named volume with `dray volume cp`"
+            return "is the directory of a database, so it is not copied", fix
         if source.files is None:
             fix = "put it into the image, or into a named volume with `dray volume cp`"
             return f"{source.not_copyable_reason}, so it is not copied", fix

@@ -87,6 +87,7 @@ from dray.node.runtime.interface import (
     VolumeRequest,
 )
 from dray.node.volumes.inventory.inspector import DataInspector
+from dray.node.volumes.keeping import VolumeKeeping
 from dray.templates.swarm import expand_file_content
 
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
@@ -160,6 +161,8 @@ def _is_set_member(work: AttemptSpec) -> bool:
 
 class StepContext(Protocol):
     """The services of this node: their containers, and their published endpoints."""
+
+    volume_keeping: VolumeKeeping
 
     def find_running_container_id(self, service: ServiceKey) -> str | None:
         """Return the container id of a running task of a service; None: there is none here."""
@@ -411,6 +414,11 @@ class TaskStepExecutor:
         if isinstance(plan, Refused):
             return plan
         parts = work.project_parts
+        names = [*plan.required_names, *(request.name for request in plan.to_create)]
+        if parts.tenant_volumes and not is_restart:
+            keeping = self._context.volume_keeping
+            if foreign := await keeping.refuse_foreign(parts, names, work.cluster_id):
+                return foreign
         replicated = [
             build_volume_request(spec, parts.project, work.cluster_id)
             for spec in parts.volumes
@@ -425,6 +433,9 @@ class TaskStepExecutor:
                 return Refused(RefusalKind.OTHER, str(error), retryable=True)
         for name in plan.required_names:
             if not await self._runtime.volume_exists(name):
+                if any(spec.external and spec.name == name for spec in parts.volumes):
+                    text = f"the external volume {name} is not on this node: see `dray volume ls`"
+                    return Refused(RefusalKind.VOLUME_MISSING, text)
                 is_replicated = any(request.name == name for request in replicated)
                 command = "dray volume failover" if is_replicated else "docker volume create"
                 return Refused(
@@ -440,7 +451,7 @@ class TaskStepExecutor:
                 return refused
         if plan.to_create:
             self._on_volume_created()
-        if names := [*plan.required_names, *(request.name for request in plan.to_create)]:
+        if names:
             self._on_volumes_used(names)
         return plan
 

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dray.model import Mount, MountKind, ProjectParts, VolumeSpec, keeps_data, string_map
+from dray.model import Mount, MountKind, ProjectParts, StringMap, VolumeSpec, keeps_data, string_map
 from dray.names import ClusterId
 from dray.node.runtime.interface import RefusalKind, Refused, Volume, VolumeRequest
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT
@@ -25,7 +25,8 @@ _LABEL_PREFIX: Final = "dray."  # prefix of the labels that identify a volume's 
 LABEL_VOLUME_CLUSTER: Final = "dray.cluster-id"
 LABEL_VOLUME_PROJECT: Final = "dray.project"
 LABEL_VOLUME_KEY: Final = "dray.volume"
-LABEL_VOLUME_ADOPTED: Final = "dray.adopted"  # only ever added: the project did not create it
+LABEL_VOLUME_ADOPTED: Final = "dray.adopted"  # the project did not create its data
+ADOPTED_COPY: Final = "copy"  # its value on a volume that was created with it, and cannot lose it
 LABEL_VOLUME_LAST_USED: Final = "dray.last-used"  # of anonymous volumes; Unix seconds
 
 _LABEL_STACK: Final = "com.docker.stack.namespace"
@@ -138,9 +139,27 @@ def build_volume_request(spec: VolumeSpec, project: str, cluster_id: ClusterId) 
     return VolumeRequest(spec.name, spec.driver or "local", spec.driver_opts, string_map(labels))
 
 
+def build_adoption_labels(cluster_id: str, project: str, key: str) -> StringMap:
+    """Return the labels that are added to a volume which a project takes over."""
+    owner = {LABEL_VOLUME_CLUSTER: cluster_id, LABEL_VOLUME_PROJECT: project}
+    return string_map({**owner, LABEL_VOLUME_KEY: key, LABEL_VOLUME_ADOPTED: "true"})
+
+
+def is_foreign(volume: Volume, project: str, cluster_id: ClusterId) -> bool:
+    """Return whether a local volume is from neither the cluster nor an earlier one's project."""
+    labels = {(LABEL_VOLUME_CLUSTER, str(cluster_id)), (LABEL_VOLUME_PROJECT, project)}
+    # Other drivers do not report a volume's labels on every node.
+    return volume.driver == "local" and labels.isdisjoint(volume.labels)
+
+
 def is_adopted(volume: Volume) -> bool:
     """Return whether a volume's project has only taken it over, and so must not delete it."""
     return LABEL_VOLUME_ADOPTED in dict(volume.labels)
+
+
+def is_releasable(volume: Volume) -> bool:
+    """Return whether a volume is adopted, and has its project's labels only as added ones."""
+    return dict(volume.labels).get(LABEL_VOLUME_ADOPTED, ADOPTED_COPY) != ADOPTED_COPY
 
 
 def read_last_used_unix_s(volume: Volume) -> float:

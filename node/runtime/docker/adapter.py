@@ -67,6 +67,8 @@ from dray.node.runtime.docker.core.errors import classify_engine_error, to_singl
 from dray.node.runtime.docker.core.inspect_cache import InspectCache
 from dray.node.runtime.docker.core.setups import LABEL_COMPOSE_PROJECT, parse_setup
 from dray.node.runtime.docker.core.storage import (
+    ADOPTED_LABEL_PREFIX,
+    encode_companion_labels,
     label_volume_name,
     labelled_volume_name,
     merge_companion_labels,
@@ -733,7 +735,8 @@ class DockerRuntime:
 
     async def label_volume(self, name: str, labels: StringMap) -> None:
         """Add labels to an existing volume, in place of those that were added before."""
-        request = VolumeRequest(label_volume_name(name), labels=labels)
+        stored = tuple(encode_companion_labels(dict(labels)).items())
+        request = VolumeRequest(label_volume_name(name), labels=stored)
         # Without labels it is no longer reported, so the leader would never release it.
         async with self._keepers.release(name, is_final=not labels):
             result = await self._delete(_get_volume_path(request.name))
@@ -789,9 +792,13 @@ class DockerRuntime:
 
     async def list_volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
-        filters = json.dumps({"label": [f"{label[0]}={label[1]}"]})
-        response = await self._client.call("GET", "/volumes", query={"filters": filters})
-        entries = {entry["Name"]: entry for entry in response.get("Volumes") or ()}
+        entries = {}
+        for prefix in ("", ADOPTED_LABEL_PREFIX):  # the engine combines label filters with AND
+            filters = json.dumps({"label": [f"{prefix}{label[0]}={label[1]}"]})
+            response = await self._client.call("GET", "/volumes", query={"filters": filters})
+            for found in response.get("Volumes") or ():
+                if not prefix or labelled_volume_name(found["Name"]):
+                    entries[found["Name"]] = found
         for name in set(map(labelled_volume_name, entries)) - {"", *entries}:
             if (entry := await self._get_or_none(_get_volume_path(name))) is not None:
                 entries[name] = entry

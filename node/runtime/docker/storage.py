@@ -24,6 +24,7 @@ from dray.node.runtime.docker.core.storage import (
     label_volume_name,
     labelled_volume_name,
     parse_container_mounts,
+    read_labels,
 )
 from dray.node.runtime.interface import HELPER_VOLUME_PATH, ContainerMounts
 from dray.views import StorageAnswer
@@ -208,7 +209,7 @@ class VolumeKeepers:
         owned = {
             labelled_volume_name(name) or name
             for name, entry in unused.items()
-            if (entry.get("Labels") or {}).get(LABEL_VOLUME_CLUSTER) == cluster_id
+            if read_labels(entry).get(LABEL_VOLUME_CLUSTER) == cluster_id
             and not entry.get("Options")
         }
         names = (owned.union(external) & unused.keys()) - self._released

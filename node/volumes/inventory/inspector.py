@@ -13,7 +13,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from dray.cluster.anonymous_volumes import is_generated_name, parse_anonymous_key
 from dray.compose.checks.databases import find_database_mounts, identify_engine, locate_database
+from dray.errors import DrayError
 from dray.model import Mount, MountKind, is_everywhere, is_in_engine
 from dray.node.resources.core.mounts import parse_network_mounts
 from dray.node.runtime.core.volumes import LABEL_VOLUME_PROJECT
@@ -21,11 +23,18 @@ from dray.node.runtime.interface import Runtime
 from dray.node.runtime.setups import ContainerSetup
 from dray.node.volumes.capture.mounts import is_within
 from dray.node.volumes.inventory.core import DatabaseUse, describe_rival, find_rival
-from dray.node.volumes.inventory.files import Contents, PathReader, read_contents
+from dray.node.volumes.inventory.files import (
+    Contents,
+    PathReader,
+    has_lasting_database,
+    read_contents,
+)
 from dray.views import DataEntry, DataInventory, DataQuery, DataWriter, SecondServer
 
 NAMES_MAX: Final = 1_000  # of one query
 _WRITERS_MAX: Final = 10  # of one entry
+_ORPHANS_MAX: Final = 10
+_ORPHANS_TIMEOUT_S: Final = 1.0
 _SECOND_SERVERS_MAX: Final = 100
 _CONCURRENT_READS_MAX: Final = 16  # of one query
 
@@ -47,7 +56,8 @@ class DataInspector:
             await self._runtime.list_compose_containers(project) if project else ()
         )
         mounted = (mount.source for setup in composed for mount in _list_written(setup))
-        names = list(dict.fromkeys((*query.names, *mounted)))[:NAMES_MAX]
+        orphans = await self._list_orphans(project) if query.with_orphans else ()
+        names = list(dict.fromkeys((*query.names, *mounted, *orphans)))[:NAMES_MAX]
         mountinfo = await asyncio.to_thread(Path("/proc/self/mountinfo").read_bytes)
         exports = {m.path: m.export for m in parse_network_mounts(os.fsdecode(mountinfo))}
         entries: dict[str, tuple[str, DataEntry]] = {}
@@ -124,6 +134,21 @@ class DataInspector:
             if use.setup.task_id in task_ids and (rival := find_rival(use, self._shared_uses))
         )[:_SECOND_SERVERS_MAX]
 
+    async def _list_orphans(self, project: str) -> list[str]:
+        """Return anonymous volumes with a database, that a project or Compose has left."""
+        names: list[str] = []
+        with contextlib.suppress(DrayError, TimeoutError):
+            async with asyncio.timeout(_ORPHANS_TIMEOUT_S):
+                volumes = (await self._runtime.list_storage(with_sizes=False)).volumes
+                root = f"{(await self._runtime.info()).data_root}/volumes"
+                for volume in sorted(volumes, key=lambda volume: -volume.created_unix_s):
+                    is_anonymous = parse_anonymous_key(volume.key) or is_generated_name(volume.name)
+                    if volume.users or volume.project not in ("", project) or not is_anonymous:
+                        continue
+                    if await self._paths.call(has_lasting_database, f"{root}/{volume.name}/_data"):
+                        names.append(volume.name)
+        return names[:_ORPHANS_MAX]
+
     async def _locate(self, name: str) -> tuple[str, str] | None:
         """Return a volume's or path's directory (empty: remote) and project; None: it is absent."""
         if name.startswith("/"):
@@ -167,14 +192,20 @@ class DataInspector:
         return [setup for setup in await self._read_setups(ids) if setup.is_running]
 
     async def _list_writers(self, setups: Iterable[ContainerSetup]) -> dict[str, list[DataWriter]]:
-        """Return the containers that are no tasks, by the real paths that they write to."""
+        """Return database servers and foreign containers, by the real paths that they write to."""
         writers: dict[str, list[DataWriter]] = {}
         for setup in setups:
             served = find_database_mounts(setup.spec) if identify_engine(setup.spec) else ()
-            for mount in () if setup.task_id else _list_written(setup):
+            for mount in served if setup.task_id else _list_written(setup):
                 inner = locate_database(setup.spec, mount) if mount in served else ""
                 writer = DataWriter(
-                    setup.name, setup.project, setup.service, mount.target, setup.is_running, inner
+                    setup.name,
+                    setup.project,
+                    setup.service,
+                    mount.target,
+                    setup.is_running,
+                    inner,
+                    bool(setup.task_id),
                 )
                 if path := await self._locate_mount(setup, mount):
                     writers.setdefault(path, []).append(writer)
@@ -217,4 +248,5 @@ def _build_entry(name: str, project: str, contents: Contents) -> DataEntry:
         contents.is_partial,
         contents.modified_unix_s,
         project=project,
+        database_directory=contents.database_directory if contents.database else "",
     )

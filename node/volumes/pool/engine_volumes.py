@@ -7,7 +7,7 @@ from typing import Final
 
 from dray.errors import FailedPrecondition
 from dray.model import string_map
-from dray.node.runtime.core.volumes import LABEL_VOLUME_ADOPTED
+from dray.node.runtime.core.volumes import ADOPTED_COPY, LABEL_VOLUME_ADOPTED
 from dray.node.runtime.interface import Runtime, Volume, VolumeRequest
 from dray.node.volumes.capture import list_directory_users
 from dray.node.volumes.directories import parse_userns_offset
@@ -51,11 +51,9 @@ class EngineVolumes:
         Raises:
             FailedPrecondition: The engine refuses, or has one of the other kind.
         """
-        labels = {
-            key: value
-            for key, value in labels.items()
-            if key not in (LABEL_POOL, LABEL_VOLUME_ADOPTED)
-        }
+        labels = {key: value for key, value in labels.items() if key != LABEL_POOL}
+        if LABEL_VOLUME_ADOPTED in labels:
+            labels[LABEL_VOLUME_ADOPTED] = ADOPTED_COPY
         request = VolumeRequest(
             name,
             driver_opts=string_map(self._build_options(name) if is_pooled else {}),

@@ -226,7 +226,10 @@ class ContainerHandlers(RelayHandlers):
             project = snapshot.projects.get(volume.project)
             known = project.spec.volumes if project and volume.is_emptied else ()
             made = next((spec for spec in known if spec.name == volume.name), None)
-            resolved = dataclasses.replace(volume, made=made)
+            pin = snapshot.volume_pins.get(VolumeKey(volume.project, volume.name))
+            resolved = dataclasses.replace(
+                volume, made=made, is_adopted=pin is not None and pin.is_adopted, is_external=False
+            )
             node_id = find_node(snapshot, volume.node).node_id
             return node_id, dataclasses.replace(options, volume=resolved)
         assigned = self._resolve_running_task(options.target, with_exited=True)

@@ -11,11 +11,11 @@ from dray.access.identity import parse_user_name
 from dray.api.v1 import cluster_pb2
 from dray.convert import from_proto, refuse_unknown_fields
 from dray.convert.wire import SOURCE_BYTES_MAX
-from dray.errors import DrayError, InvalidRequest, RevisionConflict
+from dray.errors import DrayError, InvalidRequest, NotLeader, RevisionConflict
 from dray.model import ConfigSpec, ContentRef, ProjectSource, ProjectSpec, SecretSpec, ServiceSpec
 from dray.scheduler.access.core.permissions import Right, Rule
 from dray.scheduler.application.feature import Application, Handlers
-from dray.scheduler.application.rpc import Rpc
+from dray.scheduler.application.rpc import Routing, Rpc
 from dray.scheduler.commands.commit import WriteIntent
 from dray.scheduler.commands.contents import ProjectContentStore
 from dray.scheduler.commands.core import projects, runs
@@ -27,6 +27,7 @@ from dray.scheduler.commands.core.rules.contents import plan_contents, with_rela
 from dray.scheduler.commands.core.rules.volumes import list_empty_volume_warnings
 from dray.scheduler.commands.writer import DraftMaker, request_id_of, with_leader_reports
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
+from dray.scheduler.features.projects.core.teardown import tear_down_project
 from dray.scheduler.features.risks.feature import RiskHandlers
 from dray.scheduler.features.volumes.core.backups.status import list_missing_target_warnings
 from dray.scheduler.features.volumes.core.releases import (
@@ -38,7 +39,7 @@ from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.state.core.lookup import find_project, services_of
 from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import Snapshot
-from dray.views import RunOptions, SnapshotProjectResponse
+from dray.views import RunOptions, ServiceSelection, SnapshotProjectResponse
 
 _CONTENT_CONFLICT_ATTEMPTS_MAX: Final = 5
 _INLINE_SERVICES_MAX: Final = 100  # drafted on the event loop, in about 20 ms
@@ -193,13 +194,7 @@ class ProjectWriteHandlers(Handlers):
     @Rpc("RemoveProject", Right.DEPLOY, rules=Rule.TASK_WRITE)
     async def remove_project(self, request: cluster_pb2.RemoveProjectRequest) -> HandlerResult:
         """Stop and remove all of a project."""
-        state = self._states.current()
-        keys = state.service_keys(request.project) if request.project else []
-        tasks = sum(
-            not assigned.task.stop
-            for key in keys
-            for assigned in state.task_index.tasks_of_service(key)
-        )
+        tasks = self._count_tasks(request.project)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.remove_project(
@@ -213,6 +208,30 @@ class ProjectWriteHandlers(Handlers):
 
         return await self._writer.commit_or_dry_run(
             request, draft, is_large=self._needs_thread(request.project)
+        )
+
+    @Rpc("TearDownProject", Right.DEPLOY, Routing.LEADER)
+    async def tear_down_project(self, request: cluster_pb2.TearDownProjectRequest) -> HandlerResult:
+        """Remove a project with the volumes of its selected services."""
+        selection = from_proto(request.selection, ServiceSelection, name="selection")
+        if (leader := self._states.current().leader_state) is None:
+            raise NotLeader(
+                "only the leader knows the nodes' volumes, and there is none",
+                hint="try again in a moment",
+            )
+        nodes, tasks = leader.observed.nodes, self._count_tasks(request.project)
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            return tear_down_project(snapshot, nodes, request.project, selection, call, tasks=tasks)
+
+        return await self._writer.commit_or_dry_run(request, draft, is_large=True)
+
+    def _count_tasks(self, project: str) -> int:
+        state = self._states.current()
+        return sum(
+            not assigned.task.stop
+            for key in (state.service_keys(project) if project else ())
+            for assigned in state.task_index.tasks_of_service(key)
         )
 
     @Rpc("ScaleServices", Right.DEPLOY, rules=Rule.TASK_WRITE)
@@ -284,7 +303,7 @@ class ProjectWriteHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return projects.revert_service(snapshot, request.project, request.service, number, call)
 
-        return await self._writer.commit_or_dry_run(request, draft)
+        return await self._app.get(InventoryHandlers).commit_with_existing_data(request, draft)
 
     @Rpc("RevertProject", Right.DEPLOY)
     async def revert_project(self, request: cluster_pb2.RevertProjectRequest) -> HandlerResult:
@@ -293,7 +312,7 @@ class ProjectWriteHandlers(Handlers):
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             return revert_project(snapshot, request.project, call)
 
-        return await self._writer.commit_or_dry_run(
+        return await self._app.get(InventoryHandlers).commit_with_existing_data(
             request, draft, is_large=True
         )  # it may restore any service
 

@@ -7,8 +7,10 @@ from functools import partial
 from typing import Final
 
 from dray.scheduler.application.feature import Feature, LeadingDaemon, Loops
+from dray.scheduler.features.volumes.copy_search import CopySearch
 from dray.scheduler.features.volumes.core import problems
 from dray.scheduler.features.volumes.core.inventory.findings import list_data_symptoms
+from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
 from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
@@ -22,7 +24,11 @@ from dray.views import EtcdStatus
 
 
 def _list_leader_loops(daemon: LeadingDaemon) -> Loops:
-    return daemon.app.get(OperationCalls).begin_term(daemon.term.fence, daemon.term.epoch)
+    calls = daemon.app.get(OperationCalls)
+    loops = calls.begin_term(daemon.term.fence, daemon.term.epoch)
+    assert calls.last_leader is not None
+    search = CopySearch(calls.last_leader.term, daemon.app.get(InventoryHandlers))
+    return {**loops, "search for unused databases": search.run}
 
 
 def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
@@ -31,6 +37,7 @@ def _list_checks(state: ClusterState, _: Sequence[EtcdStatus]) -> Checks:
         "volumes": partial(problems.list_replication_symptoms, state.snapshot),
         "databases": partial(problems.list_server_symptoms, state.snapshot),
         "data": partial(list_data_symptoms, state.snapshot, nodes),
+        "unused databases": partial(list_unused_copy_symptoms, state.snapshot),
         "operations": partial(problems.list_operation_symptoms, state.snapshot),
         "backups": partial(problems.list_backup_symptoms, state.snapshot, state.now_unix_s),
     }

@@ -34,7 +34,7 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId
-from dray.scheduler.nodes.core.volume_owners import may_adopt
+from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
 from dray.scheduler.planning.rollout import target_revision
@@ -179,6 +179,18 @@ def _project_parts(
             for volume_name in sorted(_volume_names(volume, assignment, records))
             if may_adopt(snapshot, VolumeKey(name, volume_name), assignment.node_id)
         ),
+        tenant_volumes=_list_tenant_volumes(snapshot, project, records),
+    )
+
+
+def _list_tenant_volumes(
+    snapshot: Snapshot, project: ProjectRecord, records: Iterable[ServiceRecord]
+) -> tuple[str, ...]:
+    keys = _volume_sources(r for r in records if r.confinement and r.confinement.is_by_tenant)
+    return tuple(
+        volume.key
+        for volume in project.spec.volumes
+        if volume.key in keys and not is_lent_by_admin(snapshot, project.spec.name, volume)
     )
 
 

@@ -172,6 +172,9 @@ class _NodeState:
                 },
                 has_reported_all_volumes=self.has_all_volumes,
                 unreadable_volumes=frozenset(n for n, v in self.volumes.items() if v.is_unreadable),
+                adopted_volumes={
+                    n: v.is_releasable for n, v in self.volumes.items() if v.is_adopted
+                },
                 kept_volumes=self.kept_volumes,
                 routes=self.routes,
                 ingress_error=self.ingress_error,

@@ -1,8 +1,10 @@
-"""Decides for which project a node adopts a volume that several may name."""
+"""Decides for which project a node adopts a volume that several may name, and who may mount it."""
 
 from __future__ import annotations
 
+from dray.model import VolumeSpec
 from dray.names import NodeId
+from dray.scheduler.access.core.policy.limits import has_tenant
 from dray.scheduler.planning.reconcile.data.users import list_mounts
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 
@@ -25,17 +27,33 @@ def may_adopt(snapshot: Snapshot, key: VolumeKey, node_id: NodeId) -> bool:
     if not users or any(record.confinement is not None for record in users):
         return False
 
-    def find_lender(project: str) -> str:
-        borrowed = snapshot.projects[project].borrowed
-        return next((b.owner for b in borrowed if (b.kind, b.name) == ("volume", key.volume)), "")
-
     def rank(project: str) -> tuple[bool, bool, float, str]:
         has_prefix = key.volume.startswith(f"{project}_")
         created_unix_s = snapshot.projects[project].created_unix_s
-        return bool(find_lender(project)), not has_prefix, created_unix_s, project
+        return (
+            bool(_find_lender(snapshot, project, key.volume)),
+            not has_prefix,
+            created_unix_s,
+            project,
+        )
 
     if min((record.project for record in users), key=rank) != key.project:
         return False
-    lender = snapshot.projects.get(find_lender(key.project))
-    declared = lender.spec.volumes if lender else ()
-    return not any(volume.name == key.volume and volume.shared_with for volume in declared)
+    return not _is_shared(snapshot, _find_lender(snapshot, key.project, key.volume), key.volume)
+
+
+def is_lent_by_admin(snapshot: Snapshot, project: str, volume: VolumeSpec) -> bool:
+    """Return whether a volume is that of another project, which no tenant can change."""
+    lender = _find_lender(snapshot, project, volume.name)
+    return bool(lender) and not has_tenant(snapshot, lender)
+
+
+def _find_lender(snapshot: Snapshot, project: str, volume: str) -> str:
+    borrowed = snapshot.projects[project].borrowed
+    return next((b.owner for b in borrowed if (b.kind, b.name) == ("volume", volume)), "")
+
+
+def _is_shared(snapshot: Snapshot, project: str, name: str) -> bool:
+    record = snapshot.projects.get(project)
+    declared = record.spec.volumes if record else ()
+    return any(volume.name == name and volume.shared_with for volume in declared)

@@ -4,7 +4,7 @@ A project's record is deleted when none of its tasks is assigned any more. With 
 nodes remove its volumes first: those that it declares itself, that are not external, and that no
 other project declares under the same name. Names with placeholders stand for any number of volumes:
 those that nodes have made for the same key of the project. A node that is away keeps the project
-until it has come back, or was removed for good.
+until it has come back, or was removed for good. An adopted volume only loses the project's labels.
 
 The record also stays until the connected nodes have released its volumes, so that `docker volume
 rm` works as soon as it is gone.
@@ -36,10 +36,10 @@ from dray.scheduler.planning.reconcile.actions import (
     VolumeRemoval,
 )
 from dray.scheduler.planning.reconcile.data.copies import current_copy, is_copy_gone
-from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation, ObservedState
+from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.store.core.records import ProjectRecord, VolumePin
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.templates.swarm import STANDALONE_SERVICES_PROJECT, could_expand_to, has_placeholders
 
 VOLUME_REMOVAL_RETRY_S: Final = 5.0  # how often a node is told to remove a volume
@@ -119,7 +119,7 @@ def _plan_project_removal(
     else:
         changes: list[VerdictChange] = []
         for pin in sorted(pins, key=lambda entry: entry.volume) if project.remove_volumes else ():
-            if _is_made_by_other(context.node_observation(pin.node_id), name, pin.volume):
+            if _must_stay(context, pin.node_id, name, pin.volume):
                 continue  # the data stays, so the next `up` must find it
             is_doomed = _is_volume_to_be_removed(pin, doomed, templates)
             if is_doomed or not _is_undeclared_data(context, project, pin):
@@ -205,14 +205,28 @@ def _remaining_volumes(
     """Yield the nodes that still have some of the volumes, with those."""
     if doomed:
         for node_id, node in context.observed.nodes.items():
-            names = {n for n in node.volumes & doomed if not _is_made_by_other(node, project, n)}
+            names = {
+                n for n in node.volumes & doomed if not _must_stay(context, node_id, project, n)
+            }
             if context.is_registered(node_id) and names:
                 yield node_id, frozenset(names)
 
 
-def _is_made_by_other(node: NodeObservation | None, project: str, volume: str) -> bool:
-    """Return whether a volume has another project's label; its node would never remove it."""
-    return node is not None and node.volume_keys.get(volume, (project,))[0] != project
+def _must_stay(context: PlanningContext, node_id: NodeId, project: str, volume: str) -> bool:
+    """Return whether a node has a volume that it must not be asked to remove.
+
+    It would never remove one with another project's label, or an adopted one that it cannot
+    release. It would delete a promoted replica of adopted data, which only the pin marks.
+    """
+    node = context.node_observation(node_id)
+    if node is None or volume not in node.volumes:
+        return False
+    if node.volume_keys.get(volume, (project,))[0] != project:
+        return True
+    if volume in node.adopted_volumes:
+        return not node.adopted_volumes[volume]
+    pin = context.snapshot.volume_pins.get(VolumeKey(project, volume))
+    return pin is not None and pin.is_adopted
 
 
 def _is_volume_state_unknown(context: PlanningContext, pin: VolumePin) -> bool:

@@ -26,6 +26,7 @@ from dray.scheduler.planning.reconcile.actions import (
 from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
+    external_volume_pins,
     is_node_down_or_removed,
     local_volume_pins,
     may_have_per_slot_data,
@@ -183,7 +184,9 @@ class StaleCopyGuard:
         kind = (key, revision, slot if may_have_per_slot_data(record.spec) else 0)
         if kind not in self._pins_cache:
             keys = task_volume_keys(self._context, key, record.spec, slot)
-            self._pins_cache[kind] = local_volume_pins(self._context, keys)
+            external = external_volume_pins(self._context, key, record.spec)
+            held = (pin for pin in external if pin.is_external and pin.is_held)
+            self._pins_cache[kind] = [*local_volume_pins(self._context, keys), *held]
         return self._pins_cache[kind]
 
 

@@ -345,6 +345,8 @@ class VolumePin:
         replication: None: this copy was never replicated.
         operation: The running operation on it, or the last one; None: there was none.
         is_external: The project has only found the volume there, and does not own it.
+        is_adopted: The project took the data over, so removing the project never deletes it.
+        unused_copy_node_ids: Other nodes that have a database of this name which no project uses.
     """
 
     project: str
@@ -361,6 +363,8 @@ class VolumePin:
     replication: VolumeReplication | None = None
     operation: VolumeOperation | None = None
     is_external: bool = False
+    is_adopted: bool = False
+    unused_copy_node_ids: tuple[NodeId, ...] = ()
 
     @property
     def running_operation(self) -> VolumeOperation | None:

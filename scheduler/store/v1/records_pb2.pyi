@@ -689,6 +689,8 @@ class VolumePin(_message.Message):
     REPLICATION_FIELD_NUMBER: _builtins.int
     OPERATION_FIELD_NUMBER: _builtins.int
     IS_EXTERNAL_FIELD_NUMBER: _builtins.int
+    IS_ADOPTED_FIELD_NUMBER: _builtins.int
+    UNUSED_COPY_NODE_IDS_FIELD_NUMBER: _builtins.int
     project: _builtins.str
     """The project."""
     volume: _builtins.str
@@ -713,6 +715,8 @@ class VolumePin(_message.Message):
     """The current copy no longer exists: the next task starts with an empty one."""
     is_external: _builtins.bool
     """The project has only found the volume there, and does not own it."""
+    is_adopted: _builtins.bool
+    """The project took the data over, so removing the project never deletes it."""
     @_builtins.property
     def stale_copies(self) -> _containers.RepeatedCompositeFieldContainer[Global___VolumeCopy]:
         """Replaced copies that may still exist, oldest first, at most 64."""
@@ -724,6 +728,10 @@ class VolumePin(_message.Message):
     @_builtins.property
     def operation(self) -> Global___VolumeOperation:
         """The running operation on it, or the last one. Absent: there was none."""
+
+    @_builtins.property
+    def unused_copy_node_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Other nodes that have a database of this name which no project uses; at most 5."""
 
     def __init__(
         self,
@@ -742,10 +750,12 @@ class VolumePin(_message.Message):
         replication: Global___VolumeReplication | None = ...,
         operation: Global___VolumeOperation | None = ...,
         is_external: _builtins.bool = ...,
+        is_adopted: _builtins.bool = ...,
+        unused_copy_node_ids: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "generation", b"generation", "operation", b"operation", "replication", b"replication"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_external", b"is_external", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_generation", b"_generation", "export", b"export", "generation", b"generation", "is_adopted", b"is_adopted", "is_external", b"is_external", "is_given_up", b"is_given_up", "is_made", b"is_made", "is_removed", b"is_removed", "node_id", b"node_id", "node_name", b"node_name", "operation", b"operation", "project", b"project", "replication", b"replication", "since_unix_s", b"since_unix_s", "stale_copies", b"stale_copies", "unused_copy_node_ids", b"unused_copy_node_ids", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__generation: _TypeAlias = _typing.Literal["generation"]  # noqa: Y015
     _WhichOneofArgType__generation: _TypeAlias = _typing.Literal["_generation", b"_generation"]  # noqa: Y015

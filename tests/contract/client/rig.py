@@ -257,6 +257,7 @@ class ApiScheduler:
         )
         self.environment, self.syncs = environment, app.get(SyncHandlers)
         self.volumes, self.alerts = app.get(OperationCalls), app.get(AlertService)
+        self.app = app
         add_cluster_service(bound.server, app)
         loops = [self.mirror.run()]
         if issued is not None:

@@ -53,6 +53,7 @@ TABLE = {
         f"{WRITERS} admin-task deployer-task"
     ),
     "ApplyCompose RestartServices RevertProject PromoteService RunService StopRun PauseSync "
+    "TearDownProject "
     "RunSync RemoveSync Exec ForwardPort CopyToTask CopyFromTask LoadImage FetchImage "
     "InspectImages MoveVolume RecoverVolume CopyVolume ListBackups BackUpVolume RestoreVolume "
     "VerifyBackup": WRITERS,

@@ -32,7 +32,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.scheduler.store.interface import Put
+from dray.scheduler.store.interface import Delete, Put
 from dray.views import (
     BackupCredentials,
     BackupSelection,
@@ -407,3 +407,35 @@ async def test_a_tenant_reaches_only_its_own_volumes(project, volume, source, me
             assert not (await eve.list_protected_volumes()).volumes
             assert [item.spec for item in (await eve.list_backup_targets()).targets] == [None]
         assert not nodes.jobs
+
+
+async def test_an_external_volume_is_backed_up_and_restored_only_on_its_node():
+    """The restore saves the present data first."""
+    async with shop() as (made, root, nodes):
+        volumes = (VolumeSpec("ext", "outer", external=True),)
+        await root.apply_project(replace(project_of(), volumes=volumes), is_partial=True)
+        with pytest.raises(FailedPrecondition, match="is external"):
+            await drain(root.back_up_volume("shop", "ext"))
+        pin = VolumePin("shop", "outer", node_id(2), is_external=True)
+        await made.write(Put(keys.volume_key("shop", "outer"), encode(pin)))
+        await drain(root.back_up_volume("shop", "ext"))
+        with pytest.raises(FailedPrecondition, match="does not create it on another node"):
+            await drain(root.restore_volume("shop", "ext", LATEST, node="n4"))
+        await drain(root.restore_volume("shop", "ext", LATEST))
+        saved = [job.back_up.sources[0] for _, job in nodes.jobs if job.back_up]
+        assert [source.is_external for source in saved] == [True, True]
+        [restored] = [job.restore.volume for _, job in nodes.jobs if job.restore]
+        assert (restored.node, restored.is_external, restored.made) == ("n2", True, None)
+
+
+async def test_the_backup_status_of_a_removed_project_stays_with_its_data():
+    """That of a deleted volume goes."""
+    async with shop() as (made, root, _):
+        await drain(root.back_up_volume("shop", "data"))
+        removed = (keys.project_key("shop"), keys.volume_key("shop", "shop_wal"))
+        await made.write(*map(Delete, removed))
+        mirror = made.first.mirror
+        async with asyncio.timeout(DEADLINE_S):
+            while len(mirror.snapshot.backup_statuses) > 1:
+                await mirror.wait_revision(mirror.snapshot.revision + 1)
+        assert mirror.snapshot.backup_statuses[DATA].backups.succeeded_unix_s

@@ -10,15 +10,30 @@ import pytest
 
 from dray.access.identity import IdentityKind
 from dray.client import Write
-from dray.errors import FailedPrecondition, Unavailable, Unimplemented
+from dray.errors import FailedPrecondition, RevisionConflict, Unavailable, Unimplemented
+from dray.model import Epoch
+from dray.scheduler.features.volumes import copy_search
+from dray.scheduler.features.volumes.core.inventory.unused_copies import list_unused_copy_symptoms
 from dray.scheduler.features.volumes.handlers import inventory
+from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.nodes.core.volume_owners import may_adopt
 from dray.scheduler.store.core.snapshot import VolumeKey
-from dray.views import DataEntry, DataInventory, DataWriter, Role, StorageAnswer, StoredVolume, User
+from dray.views import (
+    DataEntry,
+    DataInventory,
+    DataWriter,
+    Role,
+    ServiceSelection,
+    StorageAnswer,
+    StoredVolume,
+    User,
+)
+from tests.contract.client.commands import run_command
 from tests.contract.client.deploy_keys import CA
 from tests.contract.client.rig import cluster
 from tests.contract.client.task_callers import shown_by
-from tests.support.builders import a_node, node_id
+from tests.contract.sync.rig import FENCE
+from tests.support.builders import a_node, a_slot, a_task, node_id
 from tests.unit.dray.compose.loading import load_project
 
 TARGET = "/var/lib/postgresql/data"
@@ -54,11 +69,11 @@ class Rig:
         self.made.first.relays.inventories[node_id(number)] = [response]
 
     async def apply(self, text, name="shop", **options):
-        """Apply a file, and return the warnings."""
+        """Apply a file, keep its notes, and return the warnings."""
         project = replace(await asyncio.to_thread(load_project, text), name=name)
-        return "\n".join(
-            (await self.client.apply_project(project, Write(**options))).header.warnings
-        )
+        texts = (await self.client.apply_project(project, Write(**options))).header.warnings
+        self.notes = [text for text in texts if text.startswith("note: ")]
+        return "\n".join(text for text in texts if text not in self.notes)
 
     async def deploy(self, kind="volume", extra="", **options):
         """Apply a database with one kind of data."""
@@ -103,6 +118,7 @@ async def test_a_database_on_one_node_is_pinned_there(kind):
         rig.store(3, database(name, database="", modified_unix_s=1.8e9))
         assert await rig.deploy(kind) == ""
         assert rig.pins == {pinned: "n2"}
+        assert f"{name} on n2 (PostgreSQL, 2.0 KiB" in rig.notes[0]
         assert may_adopt(rig.snapshot, VolumeKey("shop", pinned), node_id(2)) == (
             kind not in ("external", "directory")
         )
@@ -250,3 +266,193 @@ async def test_a_tenant_neither_adopts_nor_detects_foreign_data():
         await rig.deploy(extra="user: postgres")
         assert rig.pins == {"shop_data": "n2"}
         assert not may_adopt(rig.snapshot, VolumeKey("shop", "shop_data"), node_id(2))
+
+
+@pytest.mark.parametrize("as_tenant", [True, False])
+async def test_a_node_is_told_which_volumes_a_tenant_has_named(as_tenant):
+    """It refuses those that are from outside the cluster."""
+    async with three_nodes(as_tenant=as_tenant) as rig:
+        await rig.deploy()
+        await rig.made.assign({2: [a_task(1, a_slot(1, "db"))]})
+        [parts] = build_assignment_push(rig.snapshot, node_id(2)).projects
+        assert parts.tenant_volumes == ("data",) * as_tenant
+
+
+@pytest.mark.parametrize("mounts", ["[]", "['data:/var/lib/postgresql']"])
+async def test_a_database_that_compose_down_has_orphaned_is_named(mounts):
+    """One of another engine is not."""
+    async with three_nodes() as rig:
+        rig.store(3, database("f" * 64), database("e" * 64, database="MySQL"))
+        text = f"services: {{db: {{image: postgres, volumes: {mounts}}}}}\nvolumes: {{data: }}"
+        warnings = await rig.apply(text)
+        assert f"{'f' * 64} on n3" in warnings
+        assert "e" * 64 not in warnings
+
+
+@pytest.mark.parametrize("scope", ["service", "project"])
+async def test_a_revert_finds_the_data_of_the_mount_that_it_restores(scope):
+    """The data has arrived since that revision."""
+    async with three_nodes() as rig:
+        await rig.deploy("directory")
+        await rig.deploy()
+        rig.store(3, database("/srv/db"))
+        target = ("shop/db", "1") if scope == "service" else ("-p", "shop")
+        status, _, err = await run_command(rig.made, "revert", "--detach", *target)
+        assert (status, "existing data in /srv/db on n3" in err) == (0, True)
+
+
+async def test_a_constraint_away_from_an_external_volume_is_refused():
+    """The running database would stop for a node where it cannot start."""
+    async with three_nodes() as rig:
+        rig.store(3, database("data"))
+        await rig.deploy("external")
+        await rig.made.assign({3: [a_task(1, a_slot(1, "db"))]})
+        with pytest.raises(FailedPrecondition, match="is only on n3"):
+            await rig.deploy("external", ON_N1)
+        rig.store(1, DataEntry("data"))
+        assert "db starts empty on n1" in await rig.deploy("external", ON_N1)
+
+
+async def test_a_missing_external_volume_replaces_no_deployed_service():
+    """A new service only gets a warning."""
+    async with three_nodes() as rig:
+        assert "which no node has" in await rig.deploy("external")
+        await rig.deploy()
+        await rig.made.assign({3: [a_task(1, a_slot(1, "db"))]})
+        with pytest.raises(FailedPrecondition, match="which no node has"):
+            await rig.deploy("external")
+
+
+@pytest.mark.parametrize("path", ["/srv/db/", "/srv/link"])
+async def test_a_second_project_is_refused_under_another_name_of_the_directory(path):
+    """Until the first one is stopped."""
+    task = DataWriter("shop_db.1", "shop", "db", TARGET, True, ".", is_task=True)
+    text = f"services: {{db: {{image: postgres, volumes: ['{path}:{TARGET}']}}}}\n"
+    text += "networks: {default: {name: second_default}}"
+    async with three_nodes() as rig:
+        rig.store(2, database("/srv/db"), database(path, writers=(task,)))
+        await rig.deploy("directory")
+        with pytest.raises(FailedPrecondition, match="second/db and shop/db would both run"):
+            await rig.apply(text, "second")
+        await rig.client.scale_services("shop", {"db": 0})
+        assert await rig.apply(text, "second") == ""
+
+
+async def test_a_bind_mount_of_a_database_volume_needs_a_constraint():
+    """Paths of Docker's own directory pin nothing."""
+    path = "/var/lib/docker/volumes/old/_data"
+    db = f"image: postgres, volumes: ['{path}:{TARGET}']"
+    async with three_nodes() as rig:
+        rig.store(1, database(path))
+        with pytest.raises(FailedPrecondition, match="has data on n1") as refusal:
+            await rig.apply(f"services: {{db: {{{db}}}}}")
+        assert "`name: old`" in refusal.value.hint
+        assert path not in await rig.apply(f"services: {{db: {{{db}, {ON_N1}}}}}")
+
+
+@pytest.mark.parametrize("kind", ["volume", "directory"])
+async def test_a_wrong_choice_of_two_copies_is_corrected_by_a_failover(kind):
+    """A changed constraint names that command."""
+    source, _, name, _ = KINDS[kind]
+    async with three_nodes() as rig:
+        for number in (1, 3):
+            rig.store(number, database(name))
+        await rig.deploy(kind, ON_N1)
+        warnings = await rig.deploy(kind, ON_N1.replace("n1", "n3"))
+        assert f"dray volume failover shop/{source} --from n3" in warnings
+        with pytest.raises(FailedPrecondition, match="n2 has no copy"):
+            await rig.client.recover_volume("shop", source, node="n2")
+        assert (await rig.client.recover_volume("shop", source, node="n3")).stale_nodes == ("n1",)
+
+
+async def test_a_database_on_a_node_that_returns_is_a_problem_until_it_is_gone(monkeypatch):
+    """The service has started elsewhere meanwhile."""
+    monkeypatch.setattr(copy_search, "RETRY_INTERVAL_S", 0.0)
+    async with three_nodes() as rig:
+        rig.respond(2, Unavailable("the node has no stream"))
+        await rig.deploy()
+        await rig.client.move_volume("shop", "shop_data", "n1")
+        calls = rig.made.first.volumes
+        calls.begin_term(FENCE, Epoch(1, 1))
+        handlers = rig.made.first.app.get(inventory.InventoryHandlers)
+        search = copy_search.CopySearch(calls.leader.term, handlers)
+
+        async def list_problems():
+            await search.poll()
+            symptoms = list_unused_copy_symptoms(rig.made.first.mirror.snapshot)
+            return [symptom.problem.message for symptom in symptoms]
+
+        assert not await list_problems()
+        rig.store(2, database())
+        assert "another database in shop_data on n2" in (await list_problems())[0]
+        rig.store(2)
+        assert not await list_problems()
+
+
+@pytest.mark.parametrize(
+    ("kind", "cause", "way"),
+    [("external", "is external", "`name: data`"), ("directory", "host directory", "--node n1")],
+)
+async def test_a_refused_move_names_its_cause_and_another_way(kind, cause, way):
+    """So do the commands that need a node's listing."""
+    source, _, name, _ = KINDS[kind]
+    async with three_nodes() as rig:
+        rig.store(2, database(name))
+        await rig.deploy(kind)
+        status, _, err = await run_command(rig.made, "volume", "move", f"shop/{source}", "n1")
+        assert (status, cause in err, way in err) == (1, True, True)
+        for number in (1, 2, 3):
+            rig.made.first.relays.scripts[node_id(number)] = [StorageAnswer()]
+        assert cause in (await run_command(rig.made, "volume", "rm", f"shop/{source}"))[2]
+
+
+async def test_the_leader_keeps_the_volumes_of_unselected_services():
+    """A repeated request gets the same response, and a stale revision is refused."""
+    text = "services: {db: {image: a, volumes: ['aa:/a']}, tool: {image: a, volumes: ['bb:/b']}}"
+    selection = ServiceSelection(("db",), ("aa",))
+    async with three_nodes() as rig:
+        await rig.apply(f"{text}\nvolumes: {{aa: , bb: }}")
+        with pytest.raises(RevisionConflict):
+            await rig.client.tear_down_project("shop", selection, Write(if_revision=1))
+        write = Write(request_id=rig.client.ids.new())
+        for is_repeated in (False, True):
+            reply = await rig.client.tear_down_project("shop", selection, write)
+            assert (reply.volumes, reply.is_repeated) == (("shop_aa",), is_repeated)
+        record = rig.made.first.mirror.snapshot.projects["shop"]
+        assert [volume.key for volume in record.spec.volumes] == ["aa"]
+        assert record.kept_volume_owners == ("tool",)
+
+
+@pytest.mark.parametrize("is_deployed", [True, False])
+@pytest.mark.parametrize(
+    ("target", "pgdata", "is_missed"),
+    [("/var/lib/postgresql", "", True), (TARGET, f"{TARGET}/pgdata", True), ("/pg", "/pg", False)],
+)
+async def test_a_server_that_looks_beside_its_database_gets_a_warning(
+    is_deployed, target, pgdata, is_missed
+):
+    """The deployed spec shows where the database is, or else its files do."""
+    db = f"image: postgres, volumes: ['data:{target}'], environment: ['PGDATA={pgdata}']"
+    async with three_nodes() as rig:
+        rig.store(2, database(database_directory="."))
+        if is_deployed:
+            assert await rig.deploy() == ""
+        warnings = await rig.apply(f"services: {{db: {{{db}}}}}\nvolumes: {{data: }}")
+        assert ("db may start empty" in warnings) == is_missed
+
+
+async def test_a_new_volume_in_place_of_an_anonymous_one_gets_a_warning():
+    """After `down`, and while the service is deployed."""
+    async with three_nodes() as rig:
+        rig.store(2, database("f" * 64, project="shop"))
+        assert f"{'f' * 64} on n2" in await rig.deploy(dry_run=True)
+        assert "f" * 64 not in await rig.apply("services: {db: {image: postgres}}")
+        assert "does not get the database in its anonymous volume" in await rig.deploy()
+
+
+async def test_a_stopped_server_of_compose_is_named():
+    """A reboot may start it before the task."""
+    async with three_nodes() as rig:
+        rig.store(2, database(writers=(DataWriter("shop-db-1", "shop", "db", TARGET, False, "."),)))
+        await rig.deploy()
+        assert "`docker rm shop-db-1`" in rig.notes[-1]

@@ -59,3 +59,16 @@ async def test_another_refusal_is_not_waited_for() -> None:
             await retry_after_removal(
                 client, context, "shop", 0.05, lambda: client.apply_project(spec)
             )
+
+
+async def test_the_refusal_of_a_new_project_mentions_no_removal() -> None:
+    """The project has never existed."""
+    context = Context(CliSettings(), io.StringIO(), io.StringIO())
+
+    async def refuse() -> None:
+        raise FailedPrecondition("two databases")
+
+    async with cluster() as made, made.client() as client:
+        with pytest.raises(FailedPrecondition, match="two databases"):
+            await retry_after_removal(client, context, "shop", 30.0, refuse)
+    assert not context.err.getvalue()

@@ -23,7 +23,7 @@ volumes: {data: {}}
 
 @pytest.mark.timeout(180)
 def test_a_foreign_volume_gets_one_server_and_outlives_its_project(cluster: Cluster) -> None:
-    """Only its files show that it has a database."""
+    """Only its files show that it has a database. It is moved before the removal."""
     host = cluster.lab.host(2)
     run = ["docker", "run", "-d", "--name", "old-db", "-v", "heir_data:/pg", "dray-test/busybox:1"]
     host.exec([*run, "sleep", "1d"])
@@ -36,6 +36,9 @@ def test_a_foreign_volume_gets_one_server_and_outlives_its_project(cluster: Clus
     cluster.wait(lambda: cluster.tasks("heir", "db")[0]["state"] == "running", "the task runs")
     [volume] = cluster.json("volume", "ls", "-p", "heir")
     assert (volume["key"], volume["node"]) == ("data", "host2")
+    cluster.dray("stop", "heir/db")
+    cluster.dray("volume", "move", "heir/data", "host1")
+    host = cluster.lab.host(1)
     cluster.dray("down", "-p", "heir", "--volumes", "--timeout", "60s")
     listed = host.exec(["docker", "volume", "ls", "-qf", "name=heir_"]).stdout
     assert listed.split() == ["heir_data"]

@@ -85,4 +85,5 @@ def test_missing_backups_begin_without_a_restart(lab_factory: LabFactory, tmp_pa
                 poll_s=1.0,
             )
             cluster.dray("down", "-p", "shop", "--volumes", *volumes.WAIT)
-            assert [run_on(name, "ls", "/d") for name in ("shop_data", "outer")] == ["orders\n"] * 2
+            for name in ("shop_data", "shop_cart", "outer"):
+                assert run_on(name, "ls", "/d") == "orders\n"

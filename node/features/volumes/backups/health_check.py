@@ -9,7 +9,7 @@ import secrets
 import socket
 import stat
 from collections import deque
-from collections.abc import Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from itertools import islice
 from pathlib import Path
 from typing import Final, TypeVar
@@ -50,7 +50,13 @@ _T = TypeVar("_T")
 
 
 async def check_restored_data(
-    agent: Agent, runtime: Runtime, clock: Clock, *, task_id: TaskId, directories: Mapping[str, str]
+    agent: Agent,
+    runtime: Runtime,
+    clock: Clock,
+    *,
+    task_id: TaskId,
+    directories: Mapping[str, str],
+    download: Callable[[], Awaitable[None]] | None = None,
 ) -> str:
     """Run an isolated copy of a task on restored data; return one sentence on what it proved.
 
@@ -59,6 +65,7 @@ async def check_restored_data(
     Args:
         task_id: A task that is assigned to this node; it need not be running.
         directories: Restored directories, by Docker volume name or by bind mount source.
+        download: Fills `directories`; it is called once the task is known to have a health check.
 
     Raises:
         FailedPrecondition: The service did not become healthy, or cannot be checked.
@@ -87,6 +94,8 @@ async def check_restored_data(
                 f"{service} has no health check, so its restored data cannot be verified",
                 hint="add a `healthcheck` that queries the data, then run `dray up`",
             )
+        if download is not None:
+            await download()
         request = build_trial_request(
             source.work,
             trial_id,
@@ -104,14 +113,20 @@ async def check_restored_data(
         after_s = await _wait_until_healthy(
             runtime, clock, container_id, service, check.healthy_timeout_s
         )
-    for name, database in (await asyncio.to_thread(_find_databases, directories)).items():
+    _refuse_new_databases(service, before, await asyncio.to_thread(_find_databases, directories))
+    return f"{service} became healthy on it after {after_s:.1f} s"
+
+
+def _refuse_new_databases(
+    service: str, before: Mapping[str, str], after: Mapping[str, str]
+) -> None:
+    for name, database in after.items():
         # Redis writes its first file whenever it first saves, so that proves nothing.
         if database not in ("", "Redis") and before.get(name) == "":
             raise FailedPrecondition(
                 f"the backup of {name} has no {database} database: {service} created an empty one",
                 hint="check where the service stores its data, or verify another backup",
             )
-    return f"{service} became healthy on it after {after_s:.1f} s"
 
 
 def _find_databases(directories: Mapping[str, str]) -> dict[str, str]:

@@ -200,21 +200,25 @@ async def verify_backups(context: JobContext, job: VerificationJob) -> str:
         DrayError: They cannot be restored, or the service does not become healthy on them.
     """
     async with contextlib.AsyncExitStack() as stack:
-        directories = {}
-        for source in job.sources:
-            near = ""
-            with contextlib.suppress(NotFound):
-                near = await context.volumes.locate_data("", source.name)
-                near = await locate_scratch(context.runtime, source.name, near)
-            parent = await stack.enter_async_context(context.scratch.create(near))
-            directories[source.name] = await _download(context, source.snapshot_id, parent)
-        context.begin_step("running the health check")
+        directories: dict[str, str] = {}
+
+        async def download() -> None:
+            for source in job.sources:
+                near = ""
+                with contextlib.suppress(NotFound):
+                    near = await context.volumes.locate_data("", source.name)
+                    near = await locate_scratch(context.runtime, source.name, near)
+                parent = await stack.enter_async_context(context.scratch.create(near))
+                directories[source.name] = await _download(context, source.snapshot_id, parent)
+            context.begin_step("running the health check")
+
         return await check_restored_data(
             context.agent,
             context.runtime,
             context.clock,
             task_id=job.task_id,
             directories=directories,
+            download=download,
         )
 
 

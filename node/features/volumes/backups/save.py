@@ -102,7 +102,8 @@ async def _tag_expected_sizes(
 async def _locate_source(context: JobContext, job: VolumeBackupJob, source: BackupSource) -> str:
     """Return a source's directory; empty: there is nothing to save before a restore."""
     try:
-        directory = await context.volumes.locate_data(job.project, source.name)
+        owner = "" if source.is_external else job.project
+        directory = await context.volumes.locate_data(owner, source.name)
     except NotFound:
         if job.is_unused:
             return ""

@@ -6,7 +6,11 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from dray.node.runtime.core.volumes import LABEL_VOLUME_KEY, LABEL_VOLUME_PROJECT
+from dray.node.runtime.core.volumes import (
+    LABEL_VOLUME_ADOPTED,
+    LABEL_VOLUME_KEY,
+    LABEL_VOLUME_PROJECT,
+)
 from dray.node.runtime.docker.core.answers import EngineJson, volume_from_json
 from dray.node.runtime.docker.core.create_request import LABEL_PROJECT, LABEL_SERVICE, LABEL_SLOT
 from dray.node.runtime.interface import ContainerMounts
@@ -17,6 +21,8 @@ KEEPER_LABEL: Final = "dray.volume-keeper"  # of a container that only prevents 
 _UNTAGGED_NAME: Final = "<none>"
 
 _COMPANION_SUFFIX: Final = ".dray-labels"
+# Hides an adoption from releases up to 8eed1854, which would delete the volume as their own.
+ADOPTED_LABEL_PREFIX: Final = "dray.adopted."
 
 
 def parse_container_mounts(
@@ -150,9 +156,21 @@ def labelled_volume_name(name: str) -> str:
     return name.removesuffix(_COMPANION_SUFFIX) if name.endswith(_COMPANION_SUFFIX) else ""
 
 
+def encode_companion_labels(labels: Mapping[str, str]) -> dict[str, str]:
+    """Return added labels as their companion stores them."""
+    prefix = ADOPTED_LABEL_PREFIX if LABEL_VOLUME_ADOPTED in labels else ""
+    return {prefix + key: value for key, value in labels.items()}
+
+
+def read_labels(volume: EngineJson) -> dict[str, str]:
+    """Return the labels of a volume, or those that a companion adds."""
+    prefix = ADOPTED_LABEL_PREFIX if labelled_volume_name(volume["Name"]) else ""
+    return {key.removeprefix(prefix): value for key, value in (volume.get("Labels") or {}).items()}
+
+
 def merge_companion_labels(volumes: Iterable[EngineJson]) -> list[EngineJson]:
     """Return the entries of a volume list with the labels of their companions, without those."""
-    labels = {volume["Name"]: (volume, volume.get("Labels") or {}) for volume in volumes}
+    labels = {volume["Name"]: (volume, read_labels(volume)) for volume in volumes}
     return [
         {**volume, "Labels": own | labels.get(label_volume_name(name), (None, {}))[1]}
         for name, (volume, own) in labels.items()

@@ -97,7 +97,7 @@ def _list_slot_symptoms(
 
 
 def _is_failing(state: ClusterState, task: Task, *, is_serving: bool) -> bool:
-    """Return whether a slot has failed, fits on no node, or waits for a node that is down.
+    """Return whether a slot has failed, fits on no node, or waits for a node that is lost.
 
     A zone that is cut off is one problem, so it counts only for a service that does not serve.
     """
@@ -110,6 +110,7 @@ def _is_failing(state: ClusterState, task: Task, *, is_serving: bool) -> bool:
         task.state in _FAILED_STATES
         or (task.task_id is None and task.slot in memory.pending_reasons)
         or (node is not None and node.condition is NodeCondition.DOWN)
+        or (task.node_id is not None and task.node_id not in state.snapshot.nodes)
     )
 
 

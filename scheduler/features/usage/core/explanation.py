@@ -37,7 +37,7 @@ def explain_nodes(snapshot: Snapshot, key: ServiceKey, tasks: Sequence[Task]) ->
     for task in shown:
         if choice := choices.get(task.task_id):
             name = slot_name(key.service, task.slot.slot)
-            yield f"{name} was placed on {task.node_name}: {choice.value}"
+            yield f"{name} was placed on {task.node_name or 'a removed node'}: {choice.value}"
 
 
 def advise_on_resources(spec: ServiceSpec, usage: UsageRecord | None) -> Iterator[str]:

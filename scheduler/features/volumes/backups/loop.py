@@ -117,6 +117,8 @@ class BackupLoop:
         """Give each new policy a status, which records its start, and remove those of old ones."""
         volumes = list_policy_volumes(snapshot)
         gone = snapshot.backup_statuses.keys() - {volume.key for volume in volumes}
+        # The backups of data that outlives its project still count after the next `up`.
+        gone = {k for k in gone if k.project in snapshot.projects or k not in snapshot.volume_pins}
         changes: list[Operation] = [
             Delete(backup_status_key(key.project, key.volume)) for key in sorted(gone)
         ]

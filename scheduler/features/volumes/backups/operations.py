@@ -123,6 +123,7 @@ class BackupOperations:
             BackupSource(
                 volume.name_on_node,
                 catalog.tag_volume_backup(snapshot.cluster, volume, SnapshotKind.VOLUME, group_tag),
+                volume.is_external,
             )
             for volume in group
         )

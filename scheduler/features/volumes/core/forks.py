@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dray.cluster.replication import PoolSnapshot
+from dray.compose.checks.backups import format_adoption_hint
 from dray.errors import FailedPrecondition, InvalidRequest
 from dray.model import VolumeSpec, is_in_engine
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core import restore_plan
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume
+from dray.scheduler.features.volumes.core.inventory.unowned import find_external_spec
 from dray.scheduler.features.volumes.core.moves import check_placement
 from dray.scheduler.features.volumes.core.promotion import Takeover, promote_volumes
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name, volume_display_name
@@ -38,6 +40,10 @@ def check_fork(
         )
     if key.volume == source.key.volume:
         raise InvalidRequest(f"{source.display_name} cannot be forked into itself")
+    if external := find_external_spec(snapshot, key):
+        raise FailedPrecondition(
+            f"{destination.display_name} is external", hint=format_adoption_hint(external)
+        )
     spec = restore_plan.describe_destination(
         snapshot, destination, may_be_undeclared=not is_tenant
     ).made

@@ -29,15 +29,19 @@ def with_running_operation(
 
 
 def with_mounting_services(
-    snapshot: Snapshot, volumes: Iterable[StoredVolume]
+    snapshot: Snapshot, volumes: Iterable[StoredVolume], node_id: NodeId | None = None
 ) -> tuple[StoredVolume, ...]:
     """Return a node's volumes with `mounted_by`; stale copies must be marked already."""
+
+    def uses_other_copy(service: ServiceKey, volume: StoredVolume) -> bool:
+        pin = snapshot.volume_pins.get(VolumeKey(service.project, volume.name))
+        return pin is not None and not volume.project and node_id not in (None, pin.node_id)
 
     def find_services(volume: StoredVolume) -> tuple[str, ...]:
         if volume.is_stale:  # no service starts on it
             return ()
         users = list_services(snapshot, VolumeKey(volume.project, volume.name))
-        records = (snapshot.services[key] for key in users)
+        records = (snapshot.services[key] for key in users if not uses_other_copy(key, volume))
         services = {_describe_service(item) for item in records if item.spec.dray.run is None}
         services |= _find_stopped_owner(snapshot, volume)
         return tuple(sorted(services)[:_SERVICES_PER_VOLUME_MAX])

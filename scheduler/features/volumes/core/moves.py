@@ -21,6 +21,7 @@ from dray.scheduler.features.volumes.core.inventory.findings import (
     ANONYMOUS_DATABASE_FIX,
     describe_anonymous_database,
 )
+from dray.scheduler.features.volumes.core.inventory.unowned import check_movable, find_external_spec
 from dray.scheduler.features.volumes.core.operations import check_editable
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
 from dray.scheduler.planning.reconcile import ObservedState
@@ -111,12 +112,13 @@ def check_move(
                 f"`dray volume restore {project}/{volume} --at latest --node {target.name}`",
             )
         moved = replace(template, name=volume)
+    if user is not None and (moved or find_external_spec(snapshot, key)):
+        NameOwnership(snapshot, project, user).check_volume_write(volume)
     if moved is None:
+        check_movable(snapshot, observed, key, target.name)
         raise NotFound(
             f"project {project} declares no volume {volume}", hint="see `dray volume ls`"
         )
-    if user is not None:
-        NameOwnership(snapshot, project, user).check_volume_write(volume)
     if not is_in_engine(moved.driver, moved.driver_opts):
         raise FailedPrecondition(
             f"volume {volume} is not stored by a node's Docker Engine, so there is nothing to move"

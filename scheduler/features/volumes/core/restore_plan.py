@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import replace
 from typing import Final
 
+from dray.compose.checks.backups import format_adoption_hint
 from dray.errors import DrayError, FailedPrecondition, InvalidRequest, NotFound, PermissionDenied
 from dray.model import (
     Availability,
@@ -19,6 +20,10 @@ from dray.model import (
 )
 from dray.names import NodeId
 from dray.scheduler.features.volumes.core.backups.volumes import PolicyVolume, require_pin
+from dray.scheduler.features.volumes.core.inventory.unowned import (
+    find_external_spec,
+    locate_external,
+)
 from dray.scheduler.features.volumes.core.moves import (
     check_placement,
     explain_misfit,
@@ -69,6 +74,8 @@ def describe_destination(
         if is_everywhere(name) or not _is_written_by_project(snapshot, project, name):
             raise NotFound(f"no service of {project} writes to a bind mount of {name[:200]}")
         return VolumeTarget("", name, project)
+    if locate_external(snapshot, volume.key):
+        return VolumeTarget("", name, project, is_external=volume.is_external)
     record = snapshot.projects.get(project)
     declared = record.spec.volumes if record else ()
     spec = next((spec for spec in declared if could_expand_to(spec.name, name)), None)
@@ -84,7 +91,8 @@ def describe_destination(
     if not _VOLUME_NAME.fullmatch(name):
         raise InvalidRequest(f"{volume.label[:100]!r} is not a valid name of a volume")
     made = replace(spec, name=name) if spec else VolumeSpec(volume.label, name)
-    return VolumeTarget("", name, project, made=made)
+    is_adopted = volume.pin is not None and volume.pin.is_adopted
+    return VolumeTarget("", name, project, made=made, is_adopted=is_adopted)
 
 
 def _is_written_by_project(snapshot: Snapshot, project: str, path: str) -> bool:
@@ -114,6 +122,24 @@ def _list_sibling_directories(snapshot: Snapshot, key: VolumeKey) -> list[Volume
     ]
 
 
+def _require_own_node(
+    snapshot: Snapshot,
+    nodes: NodeObservations,
+    volume: PolicyVolume,
+    spec: VolumeSpec,
+    requested: str,
+) -> NodeRecord:
+    """Return the node of an external volume, which a restore creates on no other."""
+    node_id = require_pin(volume).node_id
+    is_other = requested and find_node(snapshot, requested).node_id != node_id
+    if is_other or is_node_lost(snapshot, nodes, node_id):
+        raise FailedPrecondition(
+            f"{volume.display_name} is external, so dray does not create it on another node",
+            hint=format_adoption_hint(spec),
+        )
+    return snapshot.nodes[node_id]
+
+
 def choose_restore_node(
     snapshot: Snapshot,
     nodes: NodeObservations,
@@ -128,6 +154,8 @@ def choose_restore_node(
     Raises:
         DrayError: The volume's services could not run there, or on any node.
     """
+    if (external := find_external_spec(snapshot, volume.key)) and volume.pin:
+        return _require_own_node(snapshot, nodes, volume, external, requested)
     services, keys = _find_related(snapshot, volume.key)
     occupied = {
         pin.node_id for pin in _list_sibling_directories(snapshot, volume.key) if not pin.is_removed
@@ -254,4 +282,4 @@ def build_restored_pin(
         return pin_volume_to_node(snapshot, key, node_id, view.now_unix_s, is_made=is_made)
     if old.replication is not None:  # a failover to an earlier replica would undo the restore
         return pin_new_lineage(snapshot, old, origin, view.now_unix_s)
-    return replace(old, is_made=is_made, is_given_up=False)
+    return replace(old, is_made=is_made and not old.is_external, is_given_up=False)

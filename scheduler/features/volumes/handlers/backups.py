@@ -218,6 +218,8 @@ def find_permitted_volume(snapshot: Snapshot, user: str, project: str, name: str
     if (tenant := find_tenant(snapshot, user)) is not None:
         if is_path:
             raise PermissionDenied("a tenant cannot back up or restore a node's directory")
+        if volume.is_external:
+            raise PermissionDenied("a tenant cannot back up or restore an external volume")
         TenantPolicy(snapshot, tenant, project).check_volume(volume.key.volume)
     if not is_path:
         NameOwnership(snapshot, project, user).check_volume_write(volume.key.volume)

@@ -23,6 +23,7 @@ from dray.scheduler.commands.core.draft import Draft, WriteContext, add_pins
 from dray.scheduler.commands.core.rules.writers import check_database_servers
 from dray.scheduler.commands.writer import DraftMaker
 from dray.scheduler.features.volumes.core.inventory.adoption import decide_adoption
+from dray.scheduler.features.volumes.core.inventory.relocations import list_relocation_warnings
 from dray.scheduler.features.volumes.core.inventory.search import DataSearch, plan_search
 from dray.scheduler.state.core.lookup import find_node
 from dray.scheduler.state.environment import HandlerResult
@@ -75,6 +76,7 @@ class InventoryHandlers(Handlers):
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
             made = draft_of(snapshot, call)
+            warnings[:] = list_relocation_warnings(snapshot, made.snapshot_after, made.project)
             if (search := plan_search(snapshot, made.snapshot_after, made.project)) is None:
                 return made
             if inventories is None:
@@ -82,17 +84,16 @@ class InventoryHandlers(Handlers):
             adoption = decide_adoption(made.snapshot_after, search, inventories, call.now_unix_s)
             if adoption.obstacles and not request.write.dry_run:
                 raise adoption.obstacles[0]
-            warnings[:] = (*(error.message for error in adoption.obstacles), *adoption.warnings)
+            warnings.extend((*(error.message for error in adoption.obstacles), *adoption.warnings))
             return _add_found_pins(snapshot, made, list(adoption.pins.values()))
 
         commit = self._writer.commit_or_dry_run
         try:
-            return await commit(request, draft, intent=intent, is_large=is_large)
+            result = await commit(request, draft, intent=intent, is_large=is_large)
         except _SearchNeededError as needed:
-            search = needed.search
-        inventories = await self._search(request, search)
-        is_large |= len(self._environment.mirror.snapshot.nodes) > NODES_MAX
-        result = await commit(request, draft, intent=intent, is_large=is_large)
+            inventories = await self._search(request, needed.search)
+            is_large |= len(self._environment.mirror.snapshot.nodes) > NODES_MAX
+            result = await commit(request, draft, intent=intent, is_large=is_large)
         return result.with_warnings(warnings[:_WARNINGS_MAX])
 
     @Rpc("InspectData", Right.OPERATE, Routing.LEADER, forward_timeout_s=_CALL_TIMEOUT_S)
@@ -101,8 +102,13 @@ class InventoryHandlers(Handlers):
         query = from_proto(request.query, DataQuery, name="query")
         if len(request.nodes) > NODES_MAX or len(query.names) > NAMES_MAX:
             raise InvalidRequest(f"the limits are {NODES_MAX} nodes and {NAMES_MAX} names")
-        inventories = await self._ask_nodes(request.nodes, query)
+        inventories = await self.ask_nodes(request.nodes, query)
         return HandlerResult(InspectDataResponse(inventories=inventories), self._states.current())
+
+    async def has_copy(self, node: str, name: str) -> bool:
+        """Return whether a node has files in a volume or a directory; only the leader can ask."""
+        [inventory] = await self.ask_nodes([node], DataQuery((name,)))
+        return any(entry.name == name and entry.has_content for entry in inventory.entries)
 
     async def _search(self, request: Any, search: DataSearch) -> Sequence[DataInventory]:
         """Return the inventories that a write's user may learn of; a failure is their problem."""
@@ -114,7 +120,7 @@ class InventoryHandlers(Handlers):
         query = replace(query, names=query.names[:NAMES_MAX])
         try:
             if self._environment.is_leader:
-                inventories = await self._ask_nodes(nodes, query)
+                inventories = await self.ask_nodes(nodes, query)
             else:
                 call = cluster_pb2.InspectDataRequest(
                     header=request.header, query=to_proto(query, node_pb2.DataQuery), nodes=nodes
@@ -129,7 +135,8 @@ class InventoryHandlers(Handlers):
             return [_restrict_to_tenant(inventory, tenant) for inventory in inventories]
         return [replace(item, problem=item.problem or excess) for item in inventories]
 
-    async def _ask_nodes(self, nodes: Sequence[str], query: DataQuery) -> tuple[DataInventory, ...]:
+    async def ask_nodes(self, nodes: Sequence[str], query: DataQuery) -> tuple[DataInventory, ...]:
+        """Return the inventories of some nodes; only the leader can ask."""
         state = self._states.current()
         observed = state.leader_state.observed.nodes if state.leader_state else {}
 

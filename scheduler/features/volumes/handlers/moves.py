@@ -13,16 +13,19 @@ from dray.convert.fields import LIST_ITEMS_MAX
 from dray.errors import FailedPrecondition, NotFound, NotLeader, Unavailable
 from dray.names import ID_BYTES, NodeId, check_project_name
 from dray.scheduler.access.core.permissions import Right
+from dray.scheduler.access.core.policy.enforcement import find_tenant
 from dray.scheduler.application.rpc import Emit, Routing, Rpc
 from dray.scheduler.commands.core.draft import Draft, WriteContext
 from dray.scheduler.commands.core.ownership.names import NameOwnership
 from dray.scheduler.commands.writer import request_id_of
+from dray.scheduler.features.volumes.core.backups.volumes import find_policy_volume
 from dray.scheduler.features.volumes.core.health import describe_volumes
 from dray.scheduler.features.volumes.core.intents import (
     check_lost,
     choose_destination,
     find_transfer_source,
 )
+from dray.scheduler.features.volumes.core.inventory.unowned import with_found_copy
 from dray.scheduler.features.volumes.core.moves import (
     check_move,
     describe_moved_member,
@@ -43,6 +46,7 @@ from dray.scheduler.features.volumes.handlers.calls import (
     VolumeHandlers,
     draft_operation,
 )
+from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.replication.groups import VolumeGroup, list_groups
@@ -148,9 +152,11 @@ class MoveHandlers(VolumeHandlers):
                 "only the leader knows which nodes are down, and there is none",
                 hint="try again in a moment",
             )
-        project = request.project
+        project, found = request.project, await self._find_unrecorded_copy(request)
 
         def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            if found is not None:
+                snapshot = with_found_copy(snapshot, found, find_node(snapshot, request.node))
             nodes = memory.observed.nodes
             return recover_volume(snapshot, nodes, project, request.volume, request.node, call)
 
@@ -159,6 +165,21 @@ class MoveHandlers(VolumeHandlers):
         )  # it looks at all tasks
         notes = lost_volume_warnings(result.state.snapshot, memory.observed.nodes, project)
         return result.with_warnings(notes)
+
+    async def _find_unrecorded_copy(
+        self, request: cluster_pb2.RecoverVolumeRequest
+    ) -> VolumeKey | None:
+        """Return the volume if the chosen node has a copy, as one that `dray up` did not choose."""
+        snapshot, user = self._states.current().snapshot, parse_user_name(request.header.caller)
+        if not request.node or find_tenant(snapshot, user) is not None:
+            return None
+        volume = find_policy_volume(snapshot, request.project, request.volume)
+        if volume.pin is None or volume.is_external:
+            return None
+        has_copy = await self._app.get(InventoryHandlers).has_copy(
+            request.node, volume.name_on_node
+        )
+        return volume.key if has_copy else None
 
 
 class ReplicationHandlers(VolumeHandlers):

@@ -28,9 +28,11 @@ from dray.scheduler.features.volumes.handlers.calls import (
     VolumeHandlers,
     draft_operation,
 )
+from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.planning.reconcile.data.copies import pinned_node_name
 from dray.scheduler.planning.replication.nodes import ReplicationView
 from dray.scheduler.state.environment import HandlerResult
+from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.volume_records import VolumeOperation
 from dray.views import (
     ForkVolumeResponse,
@@ -95,8 +97,10 @@ class SnapshotHandlers(VolumeHandlers):
             ownership.check_volume_write(volume.pin.volume)
         reports = await releases.inspect_groups(term, groups)
 
-        def draft(view: ReplicationView, call: WriteContext) -> Draft:
-            made = draft_data_revert(view, project, reports, call)
+        view, commit = term.view(), self._app.get(InventoryHandlers).commit_with_existing_data
+
+        def draft(snapshot: Snapshot, call: WriteContext) -> Draft:
+            made = draft_data_revert(replace(view, snapshot=snapshot), project, reports, call)
             if request.snapshot_id not in ("", made.reply.snapshot_id):
                 raise FailedPrecondition(
                     f"project {project} was deployed again meanwhile",
@@ -106,9 +110,13 @@ class SnapshotHandlers(VolumeHandlers):
 
         preview = copy.deepcopy(request)
         preview.write.dry_run = True
-        reply: RevertProjectDataResponse = await self._calls.store(preview, draft)
-        await releases.require_built_images(term, project, reply.services)
-        return reply if request.write.dry_run else await self._calls.store(request, draft)
+        result = await commit(preview, draft, is_large=True)
+        await releases.require_built_images(term, project, result.reply.services)
+        if not request.write.dry_run:
+            view = term.view()
+            result = await commit(request, draft, is_large=True)
+        reply: RevertProjectDataResponse = result.reply
+        return replace(reply, header=ResponseHeader(warnings=result.warnings))
 
     @Rpc("ForkVolume", Right.DEPLOY, Routing.LEADER)
     async def fork(self, request: cluster_pb2.ForkVolumeRequest, emit: Emit) -> None:

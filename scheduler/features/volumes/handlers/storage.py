@@ -56,7 +56,7 @@ class StorageHandlers(RelayHandlers):
                 for volume in listed
             )
             storage = dataclasses.replace(
-                listing, volumes=with_mounting_services(snapshot, volumes)
+                listing, volumes=with_mounting_services(snapshot, volumes, node_id)
             )
             yield to_proto(ListStorageResponse(header, storage), cluster_pb2.ListStorageResponse)
 

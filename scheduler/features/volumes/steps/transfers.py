@@ -56,7 +56,7 @@ async def check_target(attempt: Attempt) -> None:
     if name in await list_stored_volumes(term, attempt.node_id):
         raise FailedPrecondition(
             f"{term.view().name_of(attempt.node_id)} has a volume of this name already",
-            hint="see `dray volume ls`",
+            hint="see `dray volume ls`; `dray volume failover VOLUME --from NODE` switches to it",
         )
     view = term.view()
     running = {
@@ -83,7 +83,9 @@ async def copy(attempt: Attempt) -> None:
     snapshot = term.view().snapshot
     spec = check_move(snapshot, term.view().observed.nodes, key_of(pin), attempt.node_id)
     old = _locate(attempt, pin.node_id)
-    new = replace(_locate(attempt, attempt.node_id), is_emptied=True, made=spec)
+    new = replace(
+        _locate(attempt, attempt.node_id), is_emptied=True, made=spec, is_adopted=pin.is_adopted
+    )
     reading = CopyOptions(TaskTarget(), CONTENT_PATH, volume=old, is_exact=True)
     writing = CopyOptions(TaskTarget(), CONTENT_PATH, keep_owner=True, volume=new)
     await term.environment.transfers.copy(

@@ -41,7 +41,10 @@ def pin_volume_to_node(
     )
     stale = [copy for copy in copies if not _is_copy_on_node(snapshot, copy, node_id)]
     return replace(
-        pin, generation=old.generation + 1, stale_copies=tuple(stale[-STALE_COPIES_MAX:])
+        pin,
+        generation=old.generation + 1,
+        stale_copies=tuple(stale[-STALE_COPIES_MAX:]),
+        is_adopted=old.is_adopted and is_made,  # an empty start makes the project's own volume
     )
 
 

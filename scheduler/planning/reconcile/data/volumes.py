@@ -49,6 +49,7 @@ from dray.scheduler.planning.reconcile.data.copies import (
     stale_copy_on,
     volume_display_name,
 )
+from dray.scheduler.planning.reconcile.inputs.observed import NodeObservation
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.records import VolumePin
@@ -519,6 +520,8 @@ def _pin_updates(context: PlanningContext, pins: list[VolumePin]) -> Iterator[Ve
         is_reported = node is not None and pin.volume in node.volumes
         if pin.is_external:
             yield StoreVerdict(replace(pin, is_external=False), "it is no longer external")
+        elif _is_newly_adopted(node, pin):
+            yield StoreVerdict(replace(pin, is_made=True, is_adopted=True), "its node adopted it")
         elif is_reported and not pin.is_made and not pin.is_removed:
             yield StoreVerdict(replace(pin, is_made=True), "its node has it")
         elif pin.is_given_up and node is not None and node.condition is NodeCondition.READY:
@@ -527,6 +530,11 @@ def _pin_updates(context: PlanningContext, pins: list[VolumePin]) -> Iterator[Ve
             left = [c for c in pin.stale_copies if not is_copy_gone(snapshot, nodes, pin.volume, c)]
             if len(left) < len(pin.stale_copies):
                 yield StoreVerdict(replace(pin, stale_copies=tuple(left)), "a stale copy is gone")
+
+
+def _is_newly_adopted(node: NodeObservation | None, pin: VolumePin) -> bool:
+    is_adopted = node is not None and pin.volume in node.adopted_volumes
+    return is_adopted and not (pin.is_adopted or pin.is_removed)
 
 
 def _split_data_note(

@@ -70,6 +70,7 @@ class NodeObservation:
         service_ports: The ports in its table; None: it does not report them.
         busy_ports: Ports that a service wants, and another program keeps holding.
         unreadable_volumes: Those of `volumes` whose files its storage pool cannot provide.
+        adopted_volumes: Those of `volumes` that are adopted, and whether a removal releases each.
     """
 
     condition: NodeCondition
@@ -102,6 +103,7 @@ class NodeObservation:
     anonymous_databases: frozenset[tuple[SlotKey, str]] = frozenset()
     second_servers: tuple[SecondServer, ...] = ()
     unreadable_volumes: frozenset[str] = frozenset()
+    adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
 
 
 class ImageCheck(NamedTuple):

@@ -94,7 +94,7 @@ def test_files_become_configs_and_secrets(tmp_path: Path) -> None:
     assert plan.notes == [
         "copied, so an edit needs another `dray up`: nginx.conf, tls.key",
         "copied to the containers, read-only: start.sh",
-        "warning: created empty on the node that runs the service, and kept there: new",
+        "warning: kept on the service's node, and created empty unless a node has it: new",
     ]
     assert not plan.refusals
     assert planned(found, ClusterFacts(project))[1] == project
@@ -354,3 +354,11 @@ def test_a_copied_mount_cannot_be_backed_up(tmp_path: Path) -> None:
     write(tmp_path / "site" / "index.html")
     mount = "{type: bind, source: ./site, target: /a, read_only: true, x-dray: {backup: {to: a}}}"
     assert "no node has it to back up" in refusal(tmp_path, mount)
+
+
+def test_a_database_directory_is_refused_as_a_database(tmp_path: Path) -> None:
+    """The hint suggests neither an image nor a read-only mount."""
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data/PG_VERSION").write_text("17")
+    (problem,) = planned(loaded(tmp_path, "./data:/var/lib/postgresql/data"))[0].refusals
+    assert "is the directory of a database" in str(problem)

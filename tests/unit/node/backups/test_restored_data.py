@@ -104,7 +104,7 @@ class Node(Rig):
         self.trial_request = self.trials[0].request
         self.trials[0].health = Health.HEALTHY
 
-    async def check(self, on_sleep=None, *, origin: str = "shop_data") -> str:
+    async def check(self, on_sleep=None, *, origin: str = "shop_data", download=None) -> str:
         """Check the restored directory."""
         return await check_restored_data(
             self.agent,
@@ -112,6 +112,7 @@ class Node(Rig):
             ScriptedClock(on_sleep or self.become_healthy),
             task_id=task_id(1),
             directories={origin: str(self.restored)},
+            download=download,
         )
 
 
@@ -201,7 +202,7 @@ async def test_a_check_that_would_prove_nothing_is_refused(node: Node) -> None:
             await node.check(origin="shop_other")
         node.engine.image_healthchecks.clear()
         with pytest.raises(FailedPrecondition, match="has no health check") as caught:
-            await node.check()
+            await node.check(download=lambda: pytest.fail("the backup is downloaded in vain"))
         assert caught.value.hint
         await node.assign()
         with pytest.raises(FailedPrecondition, match="no longer on this node"):

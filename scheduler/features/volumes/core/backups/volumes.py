@@ -15,6 +15,7 @@ from dray.model import (
     TaskAssignment,
     is_everywhere,
 )
+from dray.scheduler.features.volumes.core.inventory.unowned import locate_external
 from dray.scheduler.planning.reconcile.data.users import (
     list_data_mounts,
     list_tasks,
@@ -48,6 +49,11 @@ class PolicyVolume:
     def display_name(self) -> str:
         """Its name for users, such as "shop/pgdata"."""
         return f"{self.key.project}/{self.label}"
+
+    @property
+    def is_external(self) -> bool:
+        """Whether its node has it without the project's labels."""
+        return self.pin is not None and self.pin.is_external
 
     @property
     def name_on_node(self) -> str:
@@ -182,6 +188,7 @@ def group_with(snapshot: Snapshot, volume: PolicyVolume) -> list[PolicyVolume]:
 
 def list_saved_together(snapshot: Snapshot, volume: PolicyVolume) -> list[VolumeKey]:
     """Return the volumes that one backup of a volume claims."""
+    locate_external(snapshot, volume.key)
     if volume.pin is None:
         require_pin(volume)
     group = group_with(snapshot, volume) if volume.pin and not volume.pin.export else [volume]

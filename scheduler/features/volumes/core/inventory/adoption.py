@@ -15,29 +15,43 @@ from typing import Final, TypeAlias
 
 from dray.cluster.upgrade_rules import format_names
 from dray.compose.checks.databases import (
-    find_database_mounts,
+    guess_engine,
     has_database_files,
     identify_server,
     is_known_server,
     locate_database,
 )
 from dray.errors import FailedPrecondition
-from dray.model import JOB_KINDS, Availability, ServiceRecord, ServiceSpec
+from dray.model import JOB_KINDS, Availability, ServiceKey, ServiceRecord, ServiceSpec
 from dray.names import NodeId
+from dray.scheduler.features.volumes.core.inventory.relocations import (
+    describe_misplaced_database,
+    has_anonymous_database,
+)
 from dray.scheduler.features.volumes.core.inventory.search import (
+    VOLUME_DIRECTORY,
     DataSearch,
     DataUse,
     is_database_mount,
 )
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
-from dray.scheduler.planning.reconcile.data.copies import stale_copy_on
-from dray.scheduler.planning.reconcile.data.users import list_data_mounts, list_tasks
+from dray.scheduler.planning.reconcile.data.copies import (
+    RECOVER_COMMAND,
+    pinned_node_name,
+    stale_copy_on,
+    volume_display_name,
+)
+from dray.scheduler.planning.reconcile.data.database_servers import is_active
+from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts, list_tasks
 from dray.scheduler.store.core.records import VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
-from dray.units import format_bytes
+from dray.templates.swarm import could_expand_to
+from dray.units import format_size
 from dray.views import DataEntry, DataInventory
+from dray.views.text import join_truncated
 
 _COPIES_SHOWN_MAX: Final = 5
+_ORPHANS_SHOWN_MAX: Final = 3
 _CONSTRAINT: Final = "`deploy.placement.constraints: [node.hostname == NAME]`"
 _Copies: TypeAlias = Mapping[NodeId, DataEntry]
 
@@ -47,7 +61,7 @@ class Adoption:
     """What the inventories add to a write.
 
     Attributes:
-        obstacles: Refusals that end when a container stops; a dry run only warns of them.
+        obstacles: Refusals that a change on a node can end; a dry run only warns of them.
     """
 
     pins: dict[VolumeKey, VolumePin] = field(default_factory=dict)
@@ -81,6 +95,7 @@ class _Decision:
         self._now_unix_s = now_unix_s
         self._result = Adoption()
         self._unfound: set[str] = set()
+        self._notes: list[str] = []
         ids = snapshot.node_names
         self._inventories = {ids[item.node]: item for item in inventories if item.node in ids}
         self._entries: dict[str, dict[NodeId, DataEntry]] = {}
@@ -90,7 +105,7 @@ class _Decision:
         self._pins_of_others: dict[str, list[VolumePin]] = {}
         for pin in snapshot.volume_pins.values():
             if pin.project != search.project and not (pin.is_removed or pin.export):
-                self._pins_of_others.setdefault(pin.volume, []).append(pin)
+                self._pins_of_others.setdefault(pin.volume.rstrip("/"), []).append(pin)
 
     def decide(self) -> Adoption:
         wanted = {id(use) for use in self._search.wanted}
@@ -98,18 +113,24 @@ class _Decision:
             if uses := [use for use in group if id(use) in wanted]:
                 self._decide_group(group, sorted(uses, key=self._weigh, reverse=True))
         for record in self._search.new_services:
-            self._result.warnings += self._list_compose_leftovers(record)
-            if _has_anonymous_database(record.spec):
+            leftovers = list(self._list_compose_leftovers(record))
+            self._result.warnings += leftovers or self._list_orphans(record)
+            if has_anonymous_database(record.spec):
                 self._result.warnings.append(
                     f"{record.spec.name} keeps its database in an anonymous volume, and starts "
                     "empty after a rename, a drain or a failover: mount a named volume"
                 )
+        for mount in self._search.volume_binds:
+            self._check_volume_bind(mount)
         self._result.warnings += self._list_unasked_nodes()
+        self._result.warnings += self._notes  # last, as the list may be cut
         return replace(self._result, warnings=list(dict.fromkeys(self._result.warnings)))
 
     def _decide_group(self, group: Sequence[DataUse], uses: Sequence[DataUse]) -> None:
         allowed = nodes = self._list_allowed_nodes(group)
         if not allowed:  # the planner explains that
+            for use in uses:
+                self._result.warnings += self._list_other_choices(use)
             return
         deciding: _Copies = {}
         for use in (use for use in uses if use.pin is None):
@@ -122,7 +143,10 @@ class _Decision:
         if deciding:
             nodes = {max(sorted(nodes), key=lambda node_id: deciding[node_id].modified_unix_s)}
         for use in uses:
-            self._conclude(use, nodes, has_choice=len(allowed) > 1)
+            if self._is_missing_external(use, nodes):
+                self._report_missing_external(use)
+            else:
+                self._conclude(use, nodes, has_choice=len(allowed) > 1)
 
     def _conclude(self, use: DataUse, nodes: Collection[NodeId], *, has_choice: bool) -> None:
         """Record the pin, the obstacles and the warnings of data that is used on one of `nodes`."""
@@ -130,10 +154,18 @@ class _Decision:
         node_id = next(iter(nodes)) if len(nodes) == 1 else None
         if node_id and (entry := self._entries.get(use.name, {}).get(node_id)):
             node = self._snapshot.nodes[node_id].name
+            spec, mount = use.mount.record.spec, use.mount.mount
+            if misplaced := describe_misplaced_database(spec, mount, entry.database_directory):
+                self._result.warnings.append(misplaced)
             if use.pin is None and (entry.has_content or use.is_external):
                 self._pin(use, node_id)
+                if entry.has_content and use.mount.is_written and not misplaced:
+                    found = f"{_label(use.name)} on {self._describe({node_id: entry})}"
+                    self._notes.append(f"note: {service} uses the existing data in {found}")
             if self._is_database(use):
                 self._result.obstacles += _list_rival_servers(use, entry, node)
+                self._result.obstacles += self._list_rival_tasks(use, entry, node)
+                self._notes += _list_stopped_servers(entry, node)
         if not use.mount.is_written or use.is_on_each_node or (use.pin and use.pin.stale_copies):
             return
         databases = {other: entry for other, entry in copies.items() if entry.database}
@@ -155,6 +187,90 @@ class _Decision:
                 self._result.warnings.append(
                     f"{service} starts empty{where}: {use.mount.mount.target} does not get the "
                     f"data in {_label(name)} on {self._describe(older)}"
+                )
+        for name in use.left_behind:
+            if older := self._list_copies(name):
+                self._result.warnings.append(
+                    f"{service} starts empty. If its project was renamed, its data may be in "
+                    f"{_label(name)}, which a removed project has left on {self._describe(older)}"
+                )
+
+    def _is_missing_external(self, use: DataUse, nodes: Collection[NodeId]) -> bool:
+        """Return whether some nodes all lack an external volume, and no project will create it."""
+        if not use.is_external or use.pin or use.name in self._pins_of_others:
+            return False
+        entries = self._entries.get(use.name, {})
+        if any(node_id in entries or self._find_problem(node_id) for node_id in nodes):
+            return False
+        declared = (v for record in self._snapshot.projects.values() for v in record.spec.volumes)
+        return not any(not v.external and could_expand_to(v.name, use.name) for v in declared)
+
+    def _report_missing_external(self, use: DataUse) -> None:
+        service = use.mount.service.service
+        message = f"{service} needs the external volume {use.name}, which "
+        if entries := self._entries.get(use.name):
+            message += f"is only on {self._describe(entries)}, where {service} cannot run"
+            hint = f"let it run there; `dray volume cp {use.name}:/. DIR` copies the files"
+        else:
+            message += "no node has"
+            hint = f"correct its name, or run `docker volume create {use.name}` on a node"
+        tasks = (task for share in self._snapshot.assignments.values() for task in share.tasks)
+        if entries or any(task.slot.service_key == use.mount.service for task in tasks):
+            self._refuse(use.mount, message, hint)
+        else:  # nothing stops for it, and a script may create the volume next
+            self._result.warnings.append(f"{message}: {hint}")
+
+    def _check_volume_bind(self, mount: DataMount) -> None:
+        """Refuse a bind mount of a database's volume, unless constraints keep it on that node."""
+        spec, copies = mount.record.spec, self._list_copies(mount.name)
+        allowed = {node_id for node_id in self._snapshot.nodes if self._is_eligible(spec, node_id)}
+        if len(allowed) == 1 and (not copies or allowed <= copies.keys()):
+            return
+        message = f"{spec.name} may start empty: dray does not track {mount.name}"
+        message += f", which has data on {self._describe(copies)}" if copies else ""
+        volume = VOLUME_DIRECTORY.sub(r"\1", mount.name)
+        hint = f"mount a volume with `name: {volume}` instead"
+        if len(allowed) > 1 and any(entry.database for entry in copies.values()):
+            self._refuse(mount, message, hint)
+        else:
+            self._result.warnings.append(f"{message}; {hint}")
+
+    def _refuse(self, mount: DataMount, message: str, hint: str) -> None:
+        context = {"field": f"services.{mount.service.service}"}
+        self._result.obstacles.append(FailedPrecondition(message, hint=hint, context=context))
+
+    def _list_other_choices(self, use: DataUse) -> Iterator[str]:
+        """Yield how to switch to the copy that a service's constraints seem to mean."""
+        pin, spec = use.pin, use.mount.record.spec
+        if pin is None or use.is_external or not self._is_leaving(use.mount.service, pin.node_id):
+            return
+        for node_id, entry in self._list_copies(use.name).items():
+            if self._is_eligible(spec, node_id):
+                yield (
+                    f"{spec.name} keeps {_label(use.name)} on "
+                    f"{pinned_node_name(self._snapshot, pin)}. To use the copy on "
+                    f"{self._describe({node_id: entry})} instead, stop {spec.name}, and run "
+                    f"`{RECOVER_COMMAND} {volume_display_name(self._snapshot, pin)} --from "
+                    f"{self._snapshot.nodes[node_id].name}`"
+                )
+
+    def _list_rival_tasks(
+        self, use: DataUse, entry: DataEntry, node: str
+    ) -> Iterator[FailedPrecondition]:
+        """Yield the servers of other projects on the same files, under whatever name."""
+        spec = use.mount.record.spec
+        directory = "" if spec.mode.kind in JOB_KINDS else _locate_server(use)
+        for writer in entry.writers if directory else ():
+            other = self._snapshot.services.get(ServiceKey(writer.project, writer.service))
+            if not writer.is_task or other is None or other.project == use.key.project:
+                continue
+            if is_active(other) and writer.server_directory == directory:
+                name = f"{writer.project}/{writer.service}"
+                yield FailedPrecondition(
+                    f"{use.key.project}/{spec.name} and {name} would both run a database server "
+                    f"on {_label(use.name)} of {node}, and corrupt its data",
+                    hint=f"give each its own volume, or `dray stop {name}` first",
+                    context={"field": f"services.{spec.name}"},
                 )
 
     def _pin(self, use: DataUse, node_id: NodeId) -> None:
@@ -178,6 +294,7 @@ class _Decision:
                 for node_id, task in tasks
                 if task.slot.project == use.key.project
                 and use.slot in (0, task.slot.slot)
+                and not (use.is_external and self._is_leaving(task.slot.service_key, node_id))
                 and (node_id in self._entries[use.name] or self._find_problem(node_id))
             }
         if len(nodes) > 1:
@@ -190,6 +307,11 @@ class _Decision:
         specs = {use.mount.service: use.mount.record.spec for use in group}.values()
         registered = nodes & snapshot.nodes.keys()
         return {node for node in registered if all(self._is_eligible(s, node) for s in specs)}
+
+    def _is_leaving(self, service: ServiceKey, node_id: NodeId) -> bool:
+        """Return whether a service's constraints now exclude a node that runs it."""
+        record, node = self._snapshot.services.get(service), self._snapshot.nodes.get(node_id)
+        return bool(record and node and not may_be_eligible(record.spec, replace(node, taints=())))
 
     def _is_eligible(self, spec: ServiceSpec, node_id: NodeId) -> bool:
         record, inventory = self._snapshot.nodes[node_id], self._inventories.get(node_id)
@@ -214,7 +336,7 @@ class _Decision:
 
     def _list_best_copies(self, use: DataUse, allowed: Collection[NodeId]) -> _Copies:
         """Return the copies that a service might be meant to use."""
-        snapshot, pins = self._snapshot, self._pins_of_others.get(use.key.volume, ())
+        snapshot, pins = self._snapshot, self._pins_of_others.get(use.key.volume.rstrip("/"), ())
         entries = {n: e for n, e in self._entries.get(use.name, {}).items() if n in allowed}
         copies = {node_id: entry for node_id, entry in entries.items() if entry.has_content}
         current = {pin.node_id for pin in pins} & copies.keys()
@@ -245,7 +367,7 @@ class _Decision:
         service, label = use.mount.service.service, _label(use.name)
         unasked = [
             pin
-            for pin in self._pins_of_others.get(use.key.volume, ())
+            for pin in self._pins_of_others.get(use.key.volume.rstrip("/"), ())
             if pin.node_id in allowed
             and pin.node_id not in copies
             and self._find_problem(pin.node_id)
@@ -300,13 +422,41 @@ class _Decision:
                         or not name.startswith("/")
                         or any(mount.mount.target == writer.target for mount in mounts)
                     )
-                    if is_same and is_data and writer.target not in filled:
+                    if is_same and is_data and not writer.is_task and writer.target not in filled:
                         fix = "that path" if name.startswith("/") else "a volume with that `name:`"
                         yield (
                             f"{service} starts empty at {writer.target}: container "
                             f"{writer.container} has that data in {_label(name)} on "
                             f"{self._describe({node_id: entry})}. To keep it, mount {fix}"
                         )
+
+    def _list_orphans(self, record: ServiceRecord) -> Iterator[str]:
+        """Yield a warning if a new database starts beside one whose container was removed."""
+        service, container = record.spec.name, record.spec.task.container
+        uses = [use for use in self._search.uses if use.mount.service.service == service]
+        if not (is_known_server(container) and has_database_files(container)) or any(
+            (use.pin and is_database_mount(use.mount))
+            or any(entry.database for entry in self._list_copies(use.name).values())
+            for use in uses
+        ):
+            return
+        engine = guess_engine(container)
+        orphans = [
+            (-entry.modified_unix_s, f"{name} on {self._describe({node_id: entry})}")
+            for name in self._entries.keys() - self._search.build_query().names
+            for node_id, entry in self._list_copies(name).items()
+            if engine
+            and entry.database == engine
+            and not entry.writers
+            and not (entry.project and has_anonymous_database(record.spec))  # it is reused
+        ]
+        if orphans:
+            names = join_truncated([text for _, text in sorted(orphans)], _ORPHANS_SHOWN_MAX)
+            yield (
+                f"{service} starts without the database that a removed container has left in the "
+                f"anonymous volume {names}. To keep it, mount a volume with that `name:` at the "
+                "data directory"
+            )
 
     def _describe(self, copies: _Copies) -> str:
         texts = sorted(
@@ -337,17 +487,22 @@ def _group_by_node(uses: Sequence[DataUse]) -> list[list[DataUse]]:
     return list(groups.values())
 
 
+def _locate_server(use: DataUse) -> str:
+    """Return the directory in a mount that a known server runs on; empty: the service is none."""
+    container = use.mount.record.spec.task.container
+    is_server = identify_server(container) == "database" and is_database_mount(use.mount)
+    return locate_database(container, use.mount.mount) if is_server else ""
+
+
 def _list_rival_servers(use: DataUse, entry: DataEntry, node: str) -> Iterator[FailedPrecondition]:
     """Yield the containers that the node is certain to wait for; only it knows the image."""
     spec = use.mount.record.spec
-    container = spec.task.container
-    is_server = identify_server(container) == "database" and is_database_mount(use.mount)
-    directory = locate_database(container, use.mount.mount)
-    running = [writer for writer in entry.writers if writer.is_running]
+    directory = _locate_server(use)
+    running = [writer for writer in entry.writers if writer.is_running and not writer.is_task]
     for writer in [writer for writer in running if writer.server_directory] or running:
         is_predecessor = (writer.project, writer.service) == (use.key.project, spec.name)
         if (is_predecessor and spec.mode.kind not in JOB_KINDS) or (
-            is_server and writer.server_directory == directory
+            directory and writer.server_directory == directory
         ):
             yield FailedPrecondition(
                 f"container {writer.container} on {node} uses the database in {_label(use.name)}, "
@@ -358,14 +513,14 @@ def _list_rival_servers(use: DataUse, entry: DataEntry, node: str) -> Iterator[F
             )
 
 
-def _has_anonymous_database(spec: ServiceSpec) -> bool:
-    container = spec.task.container
-    return (
-        spec.mode.kind not in JOB_KINDS
-        and is_known_server(container)
-        and has_database_files(container)
-        and not find_database_mounts(container)
-    )
+def _list_stopped_servers(entry: DataEntry, node: str) -> Iterator[str]:
+    for writer in entry.writers:
+        if writer.server_directory and not (writer.is_running or writer.is_task):
+            yield (
+                f"note: the stopped container {writer.container} on {node} takes the database back "
+                "if it starts, as after a reboot with `restart: always`: run "
+                f"`docker rm {writer.container}`"
+            )
 
 
 def _label(name: str) -> str:
@@ -375,6 +530,7 @@ def _label(name: str) -> str:
 def _describe_contents(entry: DataEntry) -> str:
     if not 0 < entry.modified_unix_s < 2**33:
         return ""
-    size = f"{'at least ' * entry.is_partial}{format_bytes(entry.size_bytes)}"
-    modified = f"modified {datetime.fromtimestamp(entry.modified_unix_s, UTC):%Y-%m-%d %H:%M} UTC"
+    size = f"{'at least ' * entry.is_partial}{format_size(entry.size_bytes)}"
+    time = datetime.fromtimestamp(entry.modified_unix_s, UTC)
+    modified = f"modified {time:%Y-%m-%d %H:%M:%S} UTC"
     return f" ({', '.join(filter(None, (entry.database, size, modified)))})"

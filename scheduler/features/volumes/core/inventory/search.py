@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import posixpath
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from dray.compose.checks.databases import find_database_mounts, has_database_files
-from dray.model import GLOBAL_KINDS, MountKind, ServiceRecord, is_everywhere, is_in_engine
+from dray.model import GLOBAL_KINDS, Mount, MountKind, ServiceRecord, is_everywhere, is_in_engine
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.database_servers import is_active
@@ -26,6 +27,7 @@ from dray.views import DataQuery
 
 _SLOTS_MAX: Final = 100  # searched for a service whose replicas each have data
 _EARLIER_NAMES_MAX: Final = 5  # of one mount
+VOLUME_DIRECTORY: Final = re.compile(r"/var/lib/docker/volumes/([^/]+)/_data(?:/.*)?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +39,8 @@ class DataUse:
         name: The volume or the path that nodes are asked for.
         slot: The only replica that has it; 0: all have.
         pin: None: its node is not known.
-        earlier_names: Other data that it seems to replace, as after a rename.
+        earlier_names: Other data that its service had at the same target.
+        left_behind: The data of removed projects that had the same name within them.
     """
 
     mount: DataMount
@@ -46,6 +49,7 @@ class DataUse:
     slot: int = 0
     pin: VolumePin | None = None
     earlier_names: tuple[str, ...] = ()
+    left_behind: tuple[str, ...] = ()
 
     @property
     def is_external(self) -> bool:
@@ -66,18 +70,22 @@ class DataSearch:
         uses: The data of all of the project's services.
         wanted: Those that nodes are asked for.
         new_services: The services that may take over from containers of `docker compose`.
+        volume_binds: New bind mounts that write into a volume's directory, which pins nothing.
     """
 
     project: str
     uses: Sequence[DataUse]
     wanted: Sequence[DataUse]
     new_services: Sequence[ServiceRecord]
+    volume_binds: Sequence[DataMount]
 
     def build_query(self) -> DataQuery:
         """Return the query for each node."""
-        earlier = (name for use in self.wanted for name in use.earlier_names)
-        names = dict.fromkeys((*(use.name for use in self.wanted), *earlier))
-        return DataQuery(tuple(names), self.project if self.new_services else "")
+        earlier = (name for use in self.wanted for name in (*use.earlier_names, *use.left_behind))
+        names = dict.fromkeys((*(item.name for item in self.wanted), *earlier))
+        names.update(dict.fromkeys(mount.name for mount in self.volume_binds))
+        has_database = any(has_database_files(r.spec.task.container) for r in self.new_services)
+        return DataQuery(tuple(names), self.project if self.new_services else "", has_database)
 
     def sort_nodes(self, snapshot: Snapshot) -> list[NodeId]:
         """Return all nodes, the most relevant first: not all of a large cluster are asked."""
@@ -119,10 +127,32 @@ def plan_search(before: Snapshot, after: Snapshot, project: str) -> DataSearch |
         for use in uses
         if (name := use.mount.service.service) in changed
         # While a database was stopped, another server may have started, or its files were moved.
-        and (use.pin is None or (name in starting and is_database_mount(use.mount)))
+        and (
+            use.pin is None
+            or (name in starting and is_database_mount(use.mount))
+            or _is_excluded(after, use)
+        )
     ]
     new = [r for name, r in changed.items() if name not in old and r.spec.dray.run is None]
-    return DataSearch(project, uses, wanted, new) if wanted or new else None
+    binds = [
+        mount
+        for name, record in changed.items()
+        for mount in list_data_mounts(after, record)
+        if _is_volume_bind(mount.mount)
+        and record.spec.dray.run is None
+        and not (name in old and mount.mount in old[name].spec.task.container.mounts)
+    ]
+    return DataSearch(project, uses, wanted, new, binds) if wanted or new or binds else None
+
+
+def _is_excluded(snapshot: Snapshot, use: DataUse) -> bool:
+    """Return whether a service's constraints exclude the node of its data."""
+    node = snapshot.nodes.get(use.pin.node_id) if use.pin else None
+    return node is not None and not may_be_eligible(use.mount.record.spec, node)
+
+
+def _is_volume_bind(mount: Mount) -> bool:
+    return not mount.read_only and VOLUME_DIRECTORY.fullmatch(mount.source) is not None
 
 
 def is_database_mount(mount: DataMount) -> bool:
@@ -134,6 +164,7 @@ def _may_have_data(record: ServiceRecord) -> bool:
     container = record.spec.task.container
     return has_database_files(container) or any(
         mount.kind is MountKind.VOLUME
+        or _is_volume_bind(mount)
         or (mount.kind is MountKind.BIND and not is_everywhere(mount.source))
         for mount in container.mounts
     )
@@ -186,11 +217,11 @@ def _list_uses(
             device = options.get("device", "")
         for slot, pinned_name in _list_pinned_names(mount):
             key, name = VolumeKey(record.project, pinned_name), device or mount.expand(slot or 1)
-            pin, earlier = pins.find(mount, key), list[str]()
+            pin, earlier, left = pins.find(mount, key), set[str](), set[str]()
             if pin is None and mount.is_written:
-                earlier += _list_replaced_names(before, mount, slot)
-                earlier += pins.list_left_behind(key) if is_database_mount(mount) else ()
-            yield DataUse(mount, key, name, slot, pin, tuple(sorted(set(earlier) - {name})))
+                earlier = set(_list_replaced_names(before, mount, slot)) - {name}
+                left = set(pins.list_left_behind(key) if is_database_mount(mount) else ()) - {name}
+            yield DataUse(mount, key, name, slot, pin, tuple(sorted(earlier)), tuple(sorted(left)))
 
 
 def _list_pinned_names(mount: DataMount) -> list[tuple[int, str]]:

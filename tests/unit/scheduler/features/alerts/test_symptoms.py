@@ -129,6 +129,7 @@ def roll_out(state):
         ({"report": None, "pending": {a_slot(1): "no memory"}}, {"replicas": 30}),
         ({"report": None, "spec": a_service(replicas=0)}, {}),
         ({"node": DOWN}, {"node-down": 30, "replicas": 30}),
+        ({"report": replace(RUNNING, state=AttemptState.PULLING), "nodes": {}}, {"replicas": 30}),
         ({"node": replace(DOWN, cut_off_zone="b")}, {"zone-down": 5, "replicas": 30}),
         (
             {"node": replace(READY, condition=NodeCondition.AGENT_DOWN)},

@@ -8,8 +8,9 @@ from dray.cli.core.storage import NodeVolume, plan_prune
 from dray.cli.views.storage import VolumesView, prune_lines, removal_line
 from dray.scheduler.features.volumes.core.mounts import with_mounting_services
 from dray.views import StorageAnswer, StoredVolume
+from tests.support.builders import node_id
 from tests.unit.dray.compose.loading import load_project
-from tests.unit.scheduler.commands.cluster import Cluster
+from tests.unit.scheduler.commands.cluster import Cluster, store
 
 FILE = """
 services:
@@ -61,3 +62,11 @@ def test_a_removal_names_the_services_and_a_prune_spares_named_volumes():
     (plan,) = plan_prune(storage, (), is_all=True, with_volumes=True)
     assert plan.volumes == (anonymous,)
     assert prune_lines(plan)[-1].endswith("; still mounted by shop/db (stopped)")
+
+
+def test_a_foreign_volume_on_another_node_than_the_pin_has_no_services():
+    """It only has the same name."""
+    snapshot = store(db='image: db, volumes: ["data:/data"]')
+    for number, services in ((1, ("shop/db",)), (2, ())):
+        [volume] = with_mounting_services(snapshot, [StoredVolume("shop_data")], node_id(number))
+        assert volume.mounted_by == services

@@ -14,8 +14,10 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     VolumeRemoval,
 )
+from dray.scheduler.planning.reconcile.data.copies import pin_volume_to_node
 from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S
 from dray.scheduler.store.core.records import ProjectRecord, VolumeCopy
+from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.support.builders import (
     a_node,
     a_record,
@@ -159,3 +161,16 @@ def test_a_volume_that_is_no_longer_declared_keeps_its_pin() -> None:
     snapshot = removing(pins=(replace(PIN, volume="shop_old", is_made=True),))
     plan = plan_of(snapshot, having({"shop_old"}, set()))
     assert [type(verdict) for verdict in plan.verdicts] == [DeleteProject]
+
+
+@pytest.mark.parametrize("adopted", [{}, {"shop_data": False}, {"shop_data": True}])
+def test_adopted_data_is_only_ever_released_after_a_move(adopted) -> None:
+    """A node would delete a copy that it does not know to be adopted."""
+    before, key = removing(pins=(replace(PIN, is_adopted=True),)), VolumeKey("shop", "shop_data")
+    moved = pin_volume_to_node(before, key, node_id(2), NOW_S, is_made=True)
+    nodes = dict(having(set(), {"shop_data"}).nodes)
+    nodes[node_id(2)] = replace(nodes[node_id(2)], adopted_volumes=adopted)
+    plan = plan_of(removing(pins=(moved,)), ObservedState(nodes))
+    is_released = any(adopted.values())
+    assert bool(plan.volume_removals) == is_released
+    assert [type(verdict) for verdict in plan.verdicts] == ([] if is_released else [DeleteProject])
