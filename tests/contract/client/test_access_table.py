@@ -155,7 +155,7 @@ CALLERS = {
 }
 
 
-def test_the_table_is_complete():
+def test_the_access_table_covers_every_rpc_and_caller():
     """A new RPC, role or kind of certificate fails here until it has its place."""
     assert sorted(rpc for rpcs in TABLE for rpc in rpcs.split()) == sorted(RPCS)
     assert {caller for callers in ALLOWED.values() for caller in callers} == set(CALLERS)

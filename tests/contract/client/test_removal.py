@@ -1,4 +1,4 @@
-"""What comes right after the removal of a project waits for its end."""
+"""Deploying a project that is being removed waits for the removal."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.contract.client.rig import cluster, project_of, with_nodes
 from tests.support.builders import a_service
 
 
-async def test_a_project_is_applied_when_its_last_one_is_gone() -> None:
+async def test_up_waits_for_the_removal_of_the_previous_project() -> None:
     """`dray down -d`, then `dray up`: it says what it waits for, and then makes the project."""
     context = Context(CliSettings(), io.StringIO(), io.StringIO())
     async with cluster() as made, made.client() as client:

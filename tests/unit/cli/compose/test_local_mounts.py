@@ -1,4 +1,4 @@
-"""A bind mount of this machine's paths travels, stays for a reason, or is refused."""
+"""A bind mount of a local path is copied to the cluster, kept as it is, or refused."""
 
 from __future__ import annotations
 
@@ -104,7 +104,9 @@ def test_files_become_configs_and_secrets(tmp_path: Path) -> None:
     "content", [b"\x1f\x8b\x08\0", b"PK\3\4" + bytes(30), b"\xe9"], ids=["dump", "jar", "latin"]
 )
 @pytest.mark.parametrize("mode", [0o644, 0o600])
-def test_any_other_file_travels(tmp_path: Path, content: bytes, mode: int) -> None:
+def test_a_non_data_file_is_copied_as_a_config_or_secret(
+    tmp_path: Path, content: bytes, mode: int
+) -> None:
     """Whatever it holds, and with the umask of careful people, too."""
     file = tmp_path / "file"
     file.write_bytes(content)
@@ -138,7 +140,7 @@ def test_a_data_file_is_refused(tmp_path: Path, name: str, content: bytes) -> No
     )
 
 
-def test_what_cannot_be_copied_is_refused_with_its_cause(tmp_path: Path) -> None:
+def test_an_uncopyable_mount_is_refused_with_its_cause(tmp_path: Path) -> None:
     """Docker would create an empty directory in its place."""
     write(tmp_path / "large", "x" * 500_001)
     (tmp_path / "dangling").symlink_to("nowhere")
@@ -156,7 +158,7 @@ def test_what_cannot_be_copied_is_refused_with_its_cause(tmp_path: Path) -> None
         assert refusal(tmp_path, volume).startswith(cause)
 
 
-def test_a_folder_that_is_only_read(tmp_path: Path) -> None:
+def test_a_read_only_directory_is_copied_file_by_file(tmp_path: Path) -> None:
     """Its files are where they were, alone, and what is mounted over them stays there."""
     for name in ("conf.d/a.conf", "conf.d/more/b.conf", "conf.d/c.conf", "c.conf", "conf.d/x/x"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
@@ -184,9 +186,7 @@ def test_a_folder_that_is_only_read(tmp_path: Path) -> None:
     ],
     ids=["itself", "another service", "a part", "more"],
 )
-def test_a_folder_that_a_service_may_write_to_is_refused(
-    tmp_path: Path, volume: str, others: str
-) -> None:
+def test_a_writable_directory_is_refused(tmp_path: Path, volume: str, others: str) -> None:
     """A copy would never show what is written."""
     (tmp_path / "certs" / "live").mkdir(parents=True)
     (tmp_path / "certs" / "a.pem").write_text("a")
@@ -195,7 +195,7 @@ def test_a_folder_that_a_service_may_write_to_is_refused(
     assert "not copied" in refusal(tmp_path, volume, others=others)
 
 
-def test_a_folder_that_is_too_much_is_refused(tmp_path: Path) -> None:
+def test_an_oversized_directory_or_one_with_links_is_refused(tmp_path: Path) -> None:
     """Too many files, too large ones, too much in all, or links, which may lead anywhere."""
     folder = tmp_path / "site"
     folder.mkdir()
@@ -237,7 +237,7 @@ def test_a_path_is_refused_once_and_only_for_applied_services(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("source", ["../home/a.conf", "~/a.conf", "${HOME}/a.conf", "./link"])
-def test_a_file_outside_the_project_directory_travels(tmp_path: Path, source: str) -> None:
+def test_a_relative_file_outside_the_project_is_copied(tmp_path: Path, source: str) -> None:
     """However the file spells a path of this machine; an absolute path is the node's."""
     write(tmp_path / "home" / "a.conf", "port=1")
     write(tmp_path / "srv")
@@ -248,7 +248,7 @@ def test_a_file_outside_the_project_directory_travels(tmp_path: Path, source: st
     assert [config.content for config in project.configs] == [b"port=1"]
 
 
-def test_a_writable_directory_needs_a_way_out(tmp_path: Path) -> None:
+def test_each_suggested_fix_for_a_writable_directory_works(tmp_path: Path) -> None:
     """Each one that the refusal names works; without content it needs none."""
     write(tmp_path / "conf" / ".gitkeep", "")
     assert not refusal(tmp_path, "./conf:/conf")
@@ -312,7 +312,7 @@ def test_overlapping_paths_need_one_node(tmp_path: Path) -> None:
     assert not refusal(tmp_path, "./data/www:/www:ro", "./data:/data", others=writer)
 
 
-def test_a_cluster_of_this_machine_mounts_the_files_themselves(tmp_path: Path) -> None:
+def test_a_local_cluster_bind_mounts_the_files_directly(tmp_path: Path) -> None:
     """But for a global service, which would find nothing on a node that joins."""
     write(tmp_path / "a")
     local = ClusterFacts(has_one_node=True, is_only_this_host=True)
@@ -321,7 +321,7 @@ def test_a_cluster_of_this_machine_mounts_the_files_themselves(tmp_path: Path) -
     assert planned(everywhere, local)[0].copied_mounts
 
 
-def test_which_node_this_machine_is() -> None:
+def test_the_local_node_is_not_confused_with_a_tunnel_or_container_host() -> None:
     """Neither the far end of a tunnel nor the host of this container."""
     info = an_info()
     node = dataclasses.replace(a_node_view(0), info=info)

@@ -240,7 +240,7 @@ async def test_an_exit_just_after_a_passed_check_fails(node: Node) -> None:
             await node.check(crash)
 
 
-async def test_its_secrets_outlive_the_task(node: Node) -> None:
+async def test_trial_secrets_outlive_the_task(node: Node) -> None:
     """They are its own files."""
 
     async def remove_task(elapsed_s: float) -> None:

@@ -151,7 +151,7 @@ def test_shared_projects_are_never_a_tenants(project):
     assert [user.role for user in users if not may_see(user, project)] == [Role.TENANT]
 
 
-def test_a_refusal_names_the_roles_that_may():
+def test_a_refusal_names_the_permitted_roles():
     """So that the user knows whom to ask."""
     error = find_refusal(log_in(Role.VIEWER), "RemoveNode")
     assert "ann is a viewer" in str(error)

@@ -45,7 +45,7 @@ def having(*volumes: set[str] | None) -> ObservedState:
     )
 
 
-def test_nodes_remove_its_own_volumes_alone() -> None:
+def test_nodes_remove_only_the_projects_own_volumes() -> None:
     """On every node that has one; external ones and those of other projects stay."""
     everything = {"shop_data", "ext", "both"}
     plan = plan_of(removing(), having(everything, everything))
@@ -69,7 +69,7 @@ def test_a_volume_that_another_project_created_stays_with_its_pin() -> None:
     )
 
 
-def test_when_they_are_gone_their_pins_go_and_then_the_project() -> None:
+def test_removal_deletes_volumes_then_pins_then_the_project() -> None:
     """One after the other: what was cut short is taken up again."""
     gone = having({"ext", "both"}, {"ext"})
     plan = plan_of(removing(), gone)
@@ -81,14 +81,14 @@ def test_when_they_are_gone_their_pins_go_and_then_the_project() -> None:
 @pytest.mark.parametrize(
     "observed", [ObservedState(), having(None, {"ext"})], ids=["away", "unsaid"]
 )
-def test_a_node_that_cannot_say_is_waited_for(observed: ObservedState) -> None:
+def test_removal_waits_for_a_node_that_has_not_reported(observed: ObservedState) -> None:
     """Unknown is not gone: the project stays until its node has said what it has."""
     plan = plan_of(removing(), observed)
     assert (plan.volume_removals, plan.verdicts) == ((), ())
     assert "n1" in plan.notes[0].message
 
 
-def test_a_name_with_placeholders_stands_for_all_that_were_made_of_it() -> None:
+def test_all_volumes_of_a_templated_name_are_removed() -> None:
     """Nodes say for which key of which project; a volume of that name that is not ours stays."""
     own = VolumeSpec("data", "data-{{.Task.Slot}}")
     pin = replace(PIN, volume="data-2", node_id=node_id(2))
@@ -122,7 +122,7 @@ def test_volumes_stay_unless_their_removal_was_asked_for() -> None:
     assert plan.verdicts == (DeleteProject("shop", "project removed"),)
 
 
-def test_nothing_is_removed_under_a_task() -> None:
+def test_no_volume_is_removed_while_a_task_is_assigned() -> None:
     """While one is assigned its data is in use."""
     running = a_snapshot([a_record()], {1: [a_task(1)]}, nodes=[a_node(2)])
     snapshot = replace(removing(), assignments=running.assignments)
