@@ -158,6 +158,7 @@ def ports_to_json(ports: Iterable[PublishedPort]) -> list[dict[str, object]]:
             "protocol": enum_name(port.protocol),
             "mode": enum_name(port.mode),
             "host_ip": port.host_ip,
+            **({"target_end": port.target_end} if port.target_end else {}),
         }
         for port in ports
     ]
