@@ -11,6 +11,7 @@ from dray.errors import InvalidRequest, NotLeader
 from dray.model import Epoch, NodeCondition, ServiceKey, SlotKey, StoreRevision
 from dray.names import NodeId, SchedulerId, TaskId
 from dray.scheduler.nodes.streams import NodeStreams
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import TaskIndex
 from dray.scheduler.state.core.interfaces import LeaderInfo, LeaderState
 from dray.scheduler.store.mirror import StoreCache
@@ -27,8 +28,8 @@ class SchedulerLeadership:
         self._streams: NodeStreams | None = None
         self._leader_state: LeaderState | None = None
         self._last_round: RoundStatus | None = None
-        self._pending_reasons: Mapping[SlotKey, str] = {}
-        self._notes_by_subject: Mapping[str, str] = {}
+        self._pending_reasons: Mapping[SlotKey, Reason] = {}
+        self._notes_by_subject: Mapping[str, tuple[Reason, ...]] = {}
         self._planned_revision: StoreRevision | None = None
         self._planning_problems: tuple[str, ...] = ()
         self._tasks: TaskIndex | None = None
@@ -81,8 +82,8 @@ class SchedulerLeadership:
     def publish_state(
         self,
         last_round: RoundStatus | None = None,
-        pending: Mapping[SlotKey, str] | None = None,
-        notes: Mapping[str, str] | None = None,
+        pending: Mapping[SlotKey, Reason] | None = None,
+        notes: Mapping[str, tuple[Reason, ...]] | None = None,
         planned: StoreRevision | None = None,
         problems: tuple[str, ...] | None = None,
         tasks: TaskIndex | None = None,

@@ -29,6 +29,7 @@ from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.streams import NodeStreams
 from dray.scheduler.planning.placement import PlacementRules
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import (
     CreateTask,
     ForgetTask,
@@ -194,8 +195,8 @@ class SchedulingLoop:
         # A plan from before the election, or from before the last commit, would do things twice.
         self._committed_revision = StoreRevision(term.epoch.create_revision)
         self._previous_snapshot: Snapshot | None = None
-        self._pending_reasons: dict[SlotKey, str] = {}
-        self._notes_by_subject: dict[str, str] = {}
+        self._pending_reasons: dict[SlotKey, Reason] = {}
+        self._notes_by_subject: dict[str, tuple[Reason, ...]] = {}
         self._planned_revision: StoreRevision | None = None
         self._tasks: TaskIndex | None = None
         self._volume_removal_sent_at_s: dict[VolumeRemoval, float] = {}
@@ -205,12 +206,12 @@ class SchedulingLoop:
         self._unstored_events: list[EventDraft] = [leader_elected_event(leader_name, epoch)]
 
     @property
-    def pending_reasons(self) -> Mapping[SlotKey, str]:
+    def pending_reasons(self) -> Mapping[SlotKey, Reason]:
         """What each unplaced or held slot waits for, in one sentence. Replaced, never mutated."""
         return self._pending_reasons
 
     @property
-    def notes_by_subject(self) -> Mapping[str, str]:
+    def notes_by_subject(self) -> Mapping[str, tuple[Reason, ...]]:
         """What the last plan skipped or postponed, by subject ("shop/web"). Never mutated."""
         return self._notes_by_subject
 
@@ -572,7 +573,7 @@ class SchedulingLoop:
             projects=snapshot.projects,
         )
 
-    def _pending_reasons_outside_scope(self, snapshot: Snapshot) -> dict[SlotKey, str]:
+    def _pending_reasons_outside_scope(self, snapshot: Snapshot) -> dict[SlotKey, Reason]:
         """Return the pending slots that this round did not plan, of services that still exist."""
         planned_services = self._round_scope.services
         assert planned_services is not None, "a round has a scope"
@@ -582,7 +583,7 @@ class SchedulingLoop:
             if slot.service_key not in planned_services and slot.service_key in snapshot.services
         }
 
-    def _merge_notes(self, planned: RoundPlan) -> dict[str, str]:
+    def _merge_notes(self, planned: RoundPlan) -> dict[str, tuple[Reason, ...]]:
         """Return the notes of this plan, and those of services that it did not cover."""
         planned_services = self._round_scope.services
         assert planned_services is not None, "a round has a scope"
@@ -590,8 +591,7 @@ class SchedulingLoop:
         kept = {service_display_name(key) for key in others} & self._notes_by_subject.keys()
         notes = {subject: self._notes_by_subject[subject] for subject in kept}
         for note in planned.plan.notes:
-            before = notes.get(note.subject)
-            notes[note.subject] = f"{before}; {note.message}" if before else note.message
+            notes[note.subject] = (*notes.get(note.subject, ()), note.reason)
         return notes | self._failing_projects.notes_by_service()
 
 

@@ -17,14 +17,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cluster.memory import format_memory
 from dray.model import GLOBAL_KINDS, NodeRecord, ServiceKey, ServiceRevision, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement.needs import find_need
+from dray.scheduler.planning.reason_text import describe
+from dray.scheduler.planning.reasons import BudgetWait, MemoryShortage, Reason
 from dray.scheduler.planning.rebalance.shortages import Shortage, list_shortages
 from dray.scheduler.planning.reconcile.inputs.observed import ObservedState
 from dray.scheduler.planning.reconcile.inputs.planning_context import is_node_schedulable
-from dray.scheduler.planning.round.stop_gate import is_budget_wait
 from dray.scheduler.store.core.snapshot import Snapshot
 
 SCALE_UP_AFTER_S: Final = 30.0  # how long a service has had pending tasks
@@ -63,7 +63,7 @@ class NodeRecommender:
         self,
         snapshot: Snapshot,
         observed: ObservedState,
-        pending: Mapping[SlotKey, str],
+        pending: Mapping[SlotKey, Reason],
         now_s: float,
     ) -> NodeRecommendation | None:
         """Return the recommendation that is due now, or None.
@@ -72,9 +72,11 @@ class NodeRecommender:
             pending: Why slots have no node.
             now_s: Monotonic time.
         """
-        pending = {slot: reason for slot, reason in pending.items() if not is_budget_wait(reason)}
+        pending = {
+            slot: reason for slot, reason in pending.items() if not isinstance(reason, BudgetWait)
+        }
         shortages = list(list_shortages(snapshot, observed))
-        pending = _describe_shortages(snapshot, shortages) | pending
+        pending = _explain_shortages(snapshot, shortages) | pending
         waiting = Counter(slot.service_key for slot in pending)
         if now_s - self._recommended_at_s >= COOLDOWN_S:
             self._record_pending_despite_scale_up(snapshot, waiting)
@@ -127,18 +129,15 @@ class NodeRecommender:
         self._pending_at_scale_up = Counter()
 
 
-def _describe_shortages(snapshot: Snapshot, shortages: Iterable[Shortage]) -> dict[SlotKey, str]:
+def _explain_shortages(snapshot: Snapshot, shortages: Iterable[Shortage]) -> dict[SlotKey, Reason]:
     """Return one slot of each node that a new node would relieve, with the reason."""
-    reasons = {}
+    reasons: dict[SlotKey, Reason] = {}
     for shortage in shortages:
         if service := shortage.waiting_service:
             tasks = snapshot.assignments[shortage.node_id].tasks
             slot = next(task.slot for task in tasks if task.slot.service_key == service)
-            name, size = (
-                snapshot.nodes[shortage.node_id].name,
-                format_memory(shortage.missing_bytes),
-            )
-            reasons[slot] = f"{name} lacks {size} of memory, and no other node has room"
+            name = snapshot.nodes[shortage.node_id].name
+            reasons[slot] = MemoryShortage(name, shortage.missing_bytes)
     return reasons
 
 
@@ -163,7 +162,7 @@ def _describe_service(
     snapshot: Snapshot,
     key: ServiceKey,
     waiting: Mapping[ServiceKey, int],
-    reasons: Mapping[ServiceKey, str],
+    reasons: Mapping[ServiceKey, Reason],
 ) -> dict[str, object]:
     spec = snapshot.services[key].spec
     reservations, need = spec.task.reservations, find_need(snapshot, key, spec)
@@ -174,7 +173,7 @@ def _describe_service(
         "memory_bytes": reservations.memory_bytes,
         "estimated_cpu_millis": need.cpu_millis,
         "estimated_memory_bytes": need.memory_bytes,
-        "reason": reasons[key],
+        "reason": describe(reasons[key]),
     }
 
 

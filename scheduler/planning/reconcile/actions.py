@@ -20,6 +20,8 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.placement.columns.request import ColocationGroup
+from dray.scheduler.planning.reason_text import describe
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
@@ -221,10 +223,15 @@ VerdictChange: TypeAlias = (
 
 @dataclass(frozen=True, slots=True)
 class StatusNote:
-    """A remark for users: its subject, such as "shop/web", and a sentence."""
+    """A remark for users about a subject, such as "shop/web"."""
 
     subject: str
-    message: str
+    reason: Reason
+
+    @property
+    def message(self) -> str:
+        """The reason as a sentence."""
+        return describe(self.reason)
 
 
 @dataclass(frozen=True, slots=True, eq=False)

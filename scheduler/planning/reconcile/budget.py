@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, Generic, TypeVar, assert_never
 
 from dray.model import GLOBAL_KINDS, ServiceKey, ServiceSpec
@@ -104,6 +104,29 @@ def is_disrupted(context: PlanningContext, items: Iterable[AssignedTask]) -> boo
 
 def _is_down(context: PlanningContext, items: Iterable[AssignedTask]) -> bool:
     return not any(not item.task.stop and context.is_task_serving(item) for item in items)
+
+
+def slots_over_budget(
+    context: PlanningContext,
+    key: ServiceKey,
+    wanted: Collection[int],
+    held: Mapping[int, list[AssignedTask]],
+) -> frozenset[int]:
+    """Return the slots that must not yet leave nodes that are being drained or rebalanced."""
+    budget = build_budget(context, key, Disruption.DRAIN, wanted, held)
+    if budget.limit is None:
+        return frozenset()
+    leaving = sorted(
+        number
+        for number in wanted
+        if number not in budget.disrupted
+        and any(
+            context.is_drained(item.node_id) or item.task.task_id in context.departures_by_task
+            for item in held[number]
+            if not item.task.stop
+        )
+    )
+    return frozenset(number for number in leaving if not budget.claim(number))
 
 
 def find_eviction_allowance(context: PlanningContext, key: ServiceKey) -> EvictionAllowance | None:

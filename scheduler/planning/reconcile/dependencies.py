@@ -23,12 +23,12 @@ from dray.model import (
     ServiceRecord,
     SlotKey,
 )
+from dray.scheduler.planning.reasons import Awaited, DependencyWait
 from dray.scheduler.planning.reconcile.data.member_sets import find_set, list_member_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.views import RolloutState
 
-WAIT_PREFIX = "waits for "
 _STARTED_STATES = frozenset({AttemptState.RUNNING, AttemptState.COMPLETED})
 _FIRST_CHECK_PENDING = (1, AttemptState.RUNNING, Health.STARTING)
 _FAILED_ROLLOUT_STATES = frozenset(
@@ -36,33 +36,37 @@ _FAILED_ROLLOUT_STATES = frozenset(
 )
 
 
-def unmet_dependency_for_start(context: PlanningContext, record: ServiceRecord) -> str:
-    """Return what a service without tasks, or a changed job, waits for; empty: nothing.
+def unmet_dependency_for_start(
+    context: PlanningContext, record: ServiceRecord
+) -> DependencyWait | None:
+    """Return what a service without tasks, or a changed job, waits for; None: nothing.
 
     Args:
         record: The service's newest revision.
     """
     if not record.spec.depends_on:
-        return ""
+        return None
     key = ServiceKey(record.project, record.spec.name)
     is_job = record.spec.mode.kind in JOB_KINDS
     tasks = _service_tasks(context, key)
     if tasks and (
         not is_job or any(context.matches_revision(task, record.revision) for task in tasks)
     ):
-        return ""
+        return None
     project = context.snapshot.projects.get(record.project)
     if project is not None and project.spec.gang and not tasks:
         has_run = is_job and any(slot.service_key == key for slot in context.snapshot.job_verdicts)
         if not has_run:
-            return ""
+            return None
     return _first_unmet_dependency(
         context, record, _revision_being_deployed(context, record), is_update=False
     )
 
 
-def unmet_dependency_for_update(context: PlanningContext, record: ServiceRecord) -> str:
-    """Return what the update of a running service waits for; empty: nothing.
+def unmet_dependency_for_update(
+    context: PlanningContext, record: ServiceRecord
+) -> DependencyWait | None:
+    """Return what the update of a running service waits for; None: nothing.
 
     Args:
         record: The service's newest revision.
@@ -98,32 +102,32 @@ def _first_unmet_dependency(
     deployed: ServiceRecord | None,
     *,
     is_update: bool,
-) -> str:
+) -> DependencyWait | None:
     """Return the first thing to wait for: a direct condition, or a pending change at any depth."""
     for via, dependency, other in _transitive_dependencies(context, record):
         if via and deployed is None:
             break
         key = ServiceKey(other.project, dependency.service)
         if other.spec.mode.kind in JOB_KINDS:
-            reason = "" if _has_job_completed(context, key, other) else f"{key.service} to complete"
+            reason = None if _has_job_completed(context, key, other) else Awaited.COMPLETION
         elif dependency.condition is DependencyCondition.COMPLETED:  # not a job: it never will
-            reason = "" if is_update or via else f"{key.service} to complete"
+            reason = None if is_update or via else Awaited.COMPLETION
         else:
-            reason = ""
+            reason = None
             # A sidecar loses its shared namespace when the owner is replaced, so it must follow at
             # once.
             is_ordered = key.service not in record.spec.task.lenders
             # A new release may need a new service before it listens.
             is_ordered &= is_update or not _awaits_ports(context, key, other)
             if deployed is not None and is_ordered and not _is_ordered_by_set(context, record, key):
-                reason = _describe_pending_update(context, other, dependency, deployed)
+                reason = _find_pending_update(context, other, dependency, deployed)
             if not (reason or via or _may_lack_quorum(context, record, key)):
-                reason = _describe_unmet_condition(context, key, dependency)
+                reason = _find_unmet_condition(context, key, dependency)
             if not (reason or via or is_update) and deployed is not None:
-                reason = _describe_starting_replicas(context, key, dependency)
+                reason = _find_starting_replicas(context, key, dependency)
         if reason and (dependency.required or not _is_waiting_in_vain(context, key, other)):
-            return f"{WAIT_PREFIX}{reason}" + (f" ({via} depends on it)" if via else "")
-    return ""
+            return DependencyWait(key.service, reason, via)
+    return None
 
 
 def _awaits_ports(context: PlanningContext, key: ServiceKey, record: ServiceRecord) -> bool:
@@ -181,13 +185,13 @@ def _transitive_dependencies(
                 queue.append((key.service, other))
 
 
-def _describe_pending_update(
+def _find_pending_update(
     context: PlanningContext,
     other: ServiceRecord,
     dependency: Dependency,
     deployed: ServiceRecord,
-) -> str:
-    """Return the update of a dependency that must finish first, in words; empty: there is none."""
+) -> Awaited | None:
+    """Return the update of a dependency that must finish first; None: there is none."""
     key = ServiceKey(other.project, dependency.service)
     live = _live_tasks(context, key)
     new = [task for task in live if context.matches_revision(task, other.revision)]
@@ -197,47 +201,43 @@ def _describe_pending_update(
         for task in live
     )
     rollout = context.snapshot.rollouts.get(key)
-    pending = f"the update of {key.service} to finish"
     if rollout is None or not context.are_revisions_equivalent(
         key, rollout.to_revision, other.revision
     ):
-        return pending if has_old else ""
+        return Awaited.UPDATE if has_old else None
     if rollout.state in _FAILED_ROLLOUT_STATES:
         # What was applied after the failure is meant for the revision that still runs.
         is_held = has_old and deployed.created_unix_s <= rollout.started_unix_s
-        return f"{key.service}, whose update has failed" if is_held else ""
+        return Awaited.FAILED_UPDATE if is_held else None
     if rollout.canary is not None and rollout.canary.step:  # no task is replaced during the steps
-        return "" if rollout.canary.since_unix_s or rollout.canary.percent else pending
+        return None if rollout.canary.since_unix_s or rollout.canary.percent else Awaited.UPDATE
     replacing = {
         slot for batch in rollout.batches if not batch.settled_unix_s for slot in batch.slots
     }
     ready = {
         task.task.slot.slot for task in new if _meets_condition(context, task, dependency.condition)
     }
-    return pending if has_old or replacing - ready else ""
+    return Awaited.UPDATE if has_old or replacing - ready else None
 
 
-def _describe_unmet_condition(
+def _find_unmet_condition(
     context: PlanningContext, key: ServiceKey, dependency: Dependency
-) -> str:
-    """Return the condition that no task of a dependency meets, in words; empty: one does."""
+) -> Awaited | None:
+    """Return the condition that no task of a dependency meets; None: one does."""
     tasks = _live_tasks(context, key)
     if any(_meets_condition(context, task, dependency.condition) for task in tasks):
-        return ""
+        return None
     if dependency.condition is DependencyCondition.STARTED:
-        return f"a task of {key.service} to run"
+        return Awaited.START
     if _lacks_health_check(context, tasks):
-        return (
-            f"{key.service} to be healthy, but that has no health check: add one, or "
-            "write condition: service_started"
-        )
-    return f"a task of {key.service} to run and its health check to succeed"
+        return Awaited.HEALTH_WITHOUT_CHECK
+    return Awaited.HEALTH
 
 
-def _describe_starting_replicas(
+def _find_starting_replicas(
     context: PlanningContext, key: ServiceKey, dependency: Dependency
-) -> str:
-    """Return the replicas whose first health check is undecided, in words; empty: none.
+) -> Awaited | None:
+    """Return a wait if the first health check of some replicas is undecided.
 
     Those that fail, or have no node or image yet, hold nothing up: that might last forever.
     """
@@ -246,7 +246,7 @@ def _describe_starting_replicas(
         for task in _live_tasks(context, key)
         if (attempt := context.latest_attempt(task)) and not context.is_down(task.node_id)
     )
-    return f"the other replicas of {key.service} to be healthy" if is_starting else ""
+    return Awaited.OTHER_REPLICAS if is_starting else None
 
 
 def _meets_condition(

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from datetime import UTC, datetime
-from typing import Final
 
 from dray.model import JOB_KINDS, AttemptState, Health, RestartCondition, ServiceKey, ServiceSpec
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-
-FAILOVER_DELAY_NOTE_SUFFIX: Final = "(failover delay)"  # ends each note about one
 
 
 def is_blocked_by_unresponsive_engine(
@@ -66,22 +64,18 @@ def find_starting_replacement(
     return present[0] if is_starting else None
 
 
-def describe_failover_delays(context: PlanningContext, service: ServiceKey) -> Iterator[str]:
-    """Yield a sentence for each node that is down, and that the service still waits for."""
+def list_failover_delays(context: PlanningContext, service: ServiceKey) -> Iterator[Reason]:
+    """Yield a reason for each node that is down, and that the service still waits for."""
     if not context.snapshot.node_verdicts:
         return  # no node is down, so skip scanning the tasks
     slots = context.assigned_tasks.get(service, {}).values()
     for node_id in sorted({item.node_id for items in slots for item in items}):
         due_unix_s = context.failover_due_unix_s(node_id, service)
         if due_unix_s is not None and not context.has_passed_else_wake_at(due_unix_s):
-            due = datetime.fromtimestamp(due_unix_s, UTC)
-            yield (
-                f"node {context.node_name(node_id)} is down; its tasks are not replaced before "
-                f"{due:%H:%M:%S} UTC {FAILOVER_DELAY_NOTE_SUFFIX}"
-            )
+            yield reasons.FailoverDelay(context.node_name(node_id), due_unix_s)
 
 
-def singleton_wait_messages(context: PlanningContext, key: ServiceKey) -> Iterator[str]:
+def list_singleton_waits(context: PlanningContext, key: ServiceKey) -> Iterator[Reason]:
     """Yield why no other task of a singleton may start yet, and until when."""
     for items in context.assigned_tasks.get(key, {}).values():
         for item in items:
@@ -91,9 +85,5 @@ def singleton_wait_messages(context: PlanningContext, key: ServiceKey) -> Iterat
                 and node.singleton_lease_expiry_unix_s
                 and not node.has_singleton_lease_expired
             ):
-                until = datetime.fromtimestamp(node.singleton_lease_expiry_unix_s, UTC)
                 name = context.node_name(item.node_id)
-                yield (
-                    f"node {name} is unreachable and may run the task until {until:%H:%M:%S} UTC: "
-                    "no replacement starts before then"
-                )
+                yield reasons.SingletonLease(name, node.singleton_lease_expiry_unix_s)

@@ -26,6 +26,7 @@ from dray.model import (
     ServiceRecord,
     SlotKey,
 )
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.jobs.runs import build_run_service, next_run_number
 from dray.scheduler.planning.jobs.schedule import (
     CLOCK_AHEAD_MAX_S,
@@ -40,7 +41,6 @@ from dray.scheduler.planning.reconcile.actions import (
     ActionReason,
     DeleteJobRun,
     DeleteVerdict,
-    StatusNote,
     StoreJobRun,
     StoreVerdict,
     VerdictChange,
@@ -51,7 +51,6 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.services import (
     ServicePlan,
     plan_service,
-    service_display_name,
 )
 from dray.scheduler.planning.reconcile.slots import stop_or_forget_tasks
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, RunVerdict
@@ -97,9 +96,7 @@ def plan_scheduled_job(
         try:
             _plan_scheduled_runs(context, key, record, plan)
         except InvalidRequest as error:
-            plan.notes.append(
-                StatusNote(service_display_name(key), f"does not run: {error.message}")
-            )
+            plan.add_note(key, reasons.ScheduleInvalid(error.message))
     return plan
 
 

@@ -28,6 +28,7 @@ from dataclasses import dataclass
 
 from dray.model import ServiceKey, ServiceRecord
 from dray.names import IdFactory
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,
@@ -141,11 +142,11 @@ def _corrupt_record_notes(
     """Yield a note for each project with an unreadable record, and for each of its services."""
     unreadable = context.corrupt_records.corrupt_key_by_project
     for project, damaged in unreadable.items():
-        yield StatusNote(project, f"keeps running unchanged: {damaged} cannot be read")
+        yield StatusNote(project, reasons.RecordUnreadable(damaged))
     for key in services if unreadable else ():
         if key.project in unreadable:
-            problem = f"{unreadable[key.project]} of its project cannot be read"
-            yield StatusNote(service_display_name(key), f"keeps running unchanged: {problem}")
+            reason = reasons.RecordUnreadable(unreadable[key.project], is_about_service=True)
+            yield StatusNote(service_display_name(key), reason)
 
 
 def _stop_removed_services(
@@ -182,9 +183,7 @@ def _skip_possibly_assigned_slots(
         if not isinstance(action, CreateTask) or held.get(action.slot.slot)
     ]
     if len(kept) < len(plan.start_actions):
-        name = context.node_name(node_id)
-        message = f"may have tasks on node {name}, whose stored assignment cannot be read: waiting"
-        plan.notes.append(StatusNote(service_display_name(key), message))
+        plan.add_note(key, reasons.AssignmentUnreadable(context.node_name(node_id)))
         plan.start_actions = kept
 
 

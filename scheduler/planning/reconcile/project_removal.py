@@ -25,6 +25,7 @@ from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.cluster.node_messages import KeptVolumeReport, NodeVolume
 from dray.model import NodeCondition, ServiceKey
 from dray.names import NodeId
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.reconcile.actions import (
     DeleteProject,
@@ -103,18 +104,15 @@ def _plan_project_removal(
         and _is_volume_to_be_removed(pin, doomed, templates)
     }
     if left or away:
-        where = ", ".join(sorted(context.node_name(node_id) for node_id in {*left, *away}))
-        removals.notes.append(
-            StatusNote(name, f"will be removed once its volumes are deleted from {where}")
-        )
+        where = tuple(sorted(context.node_name(node_id) for node_id in {*left, *away}))
+        removals.notes.append(StatusNote(name, reasons.VolumesBeingDeleted(where)))
     if left:
         context.request_wakeup_at(context.now_unix_s + VOLUME_REMOVAL_RETRY_S)
     elif away:
         return
     elif claims and (releasing := list(list_releasing_nodes(context.observed, project, claims))):
-        where = ", ".join(sorted(map(context.node_name, releasing)))
-        note = f"will be removed once its volumes are released on {where}"
-        removals.notes.append(StatusNote(name, note))
+        where = tuple(sorted(map(context.node_name, releasing)))
+        removals.notes.append(StatusNote(name, reasons.VolumesBeingReleased(where)))
         context.request_wakeup_at(context.now_unix_s + VOLUME_REMOVAL_RETRY_S)
     else:
         changes: list[VerdictChange] = []

@@ -19,7 +19,10 @@ from dray.model import (
     SlotKey,
     UpdateOrder,
 )
-from dray.names import NodeId, TaskId, slot_name
+from dray.names import NodeId, TaskId
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reason_text import describe
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,
@@ -30,6 +33,7 @@ from dray.scheduler.planning.reconcile.actions import (
     StoreVerdict,
     VerdictChange,
 )
+from dray.scheduler.planning.reconcile.budget import slots_over_budget
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
     VolumePinning,
@@ -43,9 +47,9 @@ from dray.scheduler.planning.reconcile.dependencies import (
     unmet_dependency_for_update,
 )
 from dray.scheduler.planning.reconcile.failover import (
-    describe_failover_delays,
     find_starting_replacement,
-    singleton_wait_messages,
+    list_failover_delays,
+    list_singleton_waits,
 )
 from dray.scheduler.planning.reconcile.global_slots import (
     global_slot_nodes,
@@ -67,7 +71,6 @@ from dray.scheduler.planning.reconcile.slots import (
 from dray.scheduler.planning.reconcile.task_limits import (
     TASK_CAPACITY_BOUND_MIN,
     addresses_taken_by_other_services,
-    slots_over_budget,
     surplus_tasks_to_keep,
     task_capacity_bound,
 )
@@ -109,6 +112,10 @@ class ServicePlan:
         """Add the actions of one slot."""
         self.stop_actions += ends
         self.start_actions += begins
+
+    def add_note(self, key: ServiceKey, reason: Reason) -> None:
+        """Add a note about the service."""
+        self.notes.append(StatusNote(service_display_name(key), reason))
 
 
 def service_display_name(key: ServiceKey) -> str:
@@ -163,12 +170,12 @@ def plan_service(context: PlanningContext, key: ServiceKey, record: ServiceRecor
 
 
 def _waiting_notes(
-    context: PlanningContext, key: ServiceKey, record: ServiceRecord, dependency: str
+    context: PlanningContext, key: ServiceKey, record: ServiceRecord, dependency: Reason | None
 ) -> list[StatusNote]:
     """Return notes on what a service waits for: an unmet dependency, and unreachable nodes."""
-    describe = singleton_wait_messages if record.spec.dray.singleton else describe_failover_delays
-    reasons = (dependency, *describe(context, key))
-    return [StatusNote(service_display_name(key), reason) for reason in reasons if reason]
+    list_waits = list_singleton_waits if record.spec.dray.singleton else list_failover_delays
+    waits = (dependency, *list_waits(context, key))
+    return [StatusNote(service_display_name(key), wait) for wait in waits if wait]
 
 
 def _desired_slots(
@@ -215,7 +222,8 @@ def _stop_surplus_tasks(
     plan: ServicePlan,
 ) -> None:
     """Stop the tasks of surplus slots, except those that must outlast an update."""
-    held = context.assigned_tasks.get(ServiceKey(record.project, record.spec.name), {})
+    key = ServiceKey(record.project, record.spec.name)
+    held = context.assigned_tasks.get(key, {})
     unwanted = [items for number, items in held.items() if number not in wanted]
     stay: set[TaskId] = set()
     if record.spec.mode.kind is ServiceModeKind.GLOBAL:
@@ -232,19 +240,11 @@ def _stop_surplus_tasks(
         ):
             stay.clear()
     if stay:
-        revision = target_record.revision
-        message = f"{len(stay)} of its tasks stop once revision {revision} is healthy elsewhere"
-        plan.notes.append(
-            StatusNote(service_display_name(ServiceKey(record.project, record.spec.name)), message)
-        )
+        plan.add_note(key, reasons.RevisionUnproven(len(stay), target_record.revision))
     if unwanted and record.spec.mode.kind is ServiceModeKind.REPLICATED:
         stay = surplus_tasks_to_keep(context, wanted, held)
         if stay:
-            message = (
-                f"{len(stay)} of its surplus tasks stop once the remaining replicas are healthy"
-            )
-            key = ServiceKey(record.project, record.spec.name)
-            plan.notes.append(StatusNote(service_display_name(key), message))
+            plan.add_note(key, reasons.SurplusKept(len(stay)))
     is_global = record.spec.mode.kind in GLOBAL_KINDS
     for items in unwanted:
         if is_global:
@@ -306,7 +306,7 @@ def _plan_long_running_service(
         stored = None if _has_paused_update_recovered(context, record, views, held) else stored
     blocker = _rollback_blocker(context, key, stored) if stored is not None else ""
     is_update = _has_outdated_tasks(context, key, target_revision(record, stored), views)
-    awaits = unmet_dependency_for_update(context, record) if is_update else ""
+    awaits = unmet_dependency_for_update(context, record) if is_update else None
     traffic = gather_canary_inputs(context, record)
     step = advance_rollout(
         record,
@@ -314,7 +314,7 @@ def _plan_long_running_service(
         views,
         context.now_unix_s,
         no_way_back=blocker,
-        awaits=awaits,
+        awaits=describe(awaits) if awaits else "",
         traffic=traffic,
         confirm=partial(confirm_reports, context, key, target_revision(record, stored), plan.notes),
         begins_by_degrees=traffic is not None
@@ -336,7 +336,7 @@ def _plan_long_running_service(
         return
     if awaits and step.verdict is None:  # its old tasks have ended, so there is no rollout to hold
         base = replace(base, may_create_task=False)
-        plan.notes.append(StatusNote(service_display_name(key), awaits))
+        plan.add_note(key, awaits)
     elif awaits and not is_back and step.verdict is not None:  # new slots get the old revision
         before = before or context.snapshot.service_revision(key, step.verdict.from_revision)
     fallback = find_revision_fallback(context, key, step, views)
@@ -381,8 +381,7 @@ def _with_update_order(
         context, key, base.spec or record.spec, is_rollback=is_restoring
     )
     if reason:
-        message = f"the update stops old tasks first: {reason}"
-        plan.notes.append(StatusNote(service_display_name(key), message))
+        plan.add_note(key, reasons.StopFirstRequired(reason))
     is_only_replica = len(context.assigned_tasks.get(key, {})) == 1
     return replace(
         base,
@@ -563,10 +562,9 @@ def _plan_slots(
 
     `held` has the tasks to consider.
     """
-    key = base.key.service_key
-    spec = base.spec
+    key, spec = base.key.service_key, base.spec
     assert spec is not None, key
-    stay = _slots_that_must_stay(context, record, base, wanted, held, plan)
+    stay = _slots_that_must_stay(context, base, wanted, held, plan)
     steady = UnchangedSlotCheck(context, spec, target)
     steady_by_revision = {
         revision: UnchangedSlotCheck(context, old.spec, revision)
@@ -622,7 +620,6 @@ def _plan_slots(
 
 def _slots_that_must_stay(
     context: PlanningContext,
-    record: ServiceRecord,
     base: DesiredSlot,
     wanted: Collection[int],
     held: Mapping[int, list[AssignedTask]],
@@ -631,10 +628,9 @@ def _slots_that_must_stay(
     """Return the slots that may not leave their nodes now, and note why."""
     key, spec = base.key.service_key, base.spec
     assert spec is not None, key
-    stay = slots_over_budget(context, record.spec.dray.unavailable_max, wanted, held)
+    stay = slots_over_budget(context, key, wanted, held)
     if stay:
-        message = f"{len(stay)} of its tasks wait before leaving drained nodes (unavailable_max)"
-        plan.notes.append(StatusNote(service_display_name(key), message))
+        plan.add_note(key, reasons.DrainOverBudget(len(stay)))
     # A stop could reach a starting replacement when it is the only task of its slot that serves.
     starting = {
         number: item.node_id
@@ -645,18 +641,11 @@ def _slots_that_must_stay(
     }
     if starting:
         stay, first = stay.union(starting), min(starting)
-        message = (
-            f"{slot_name(key.service, first)} replaces a lost task, and leaves "
-            f"{context.node_name(starting[first])} once it serves or fails; only `dray stop` "
-            "stops it sooner"
-        )
-        plan.notes.append(StatusNote(service_display_name(key), message))
+        node = context.node_name(starting[first])
+        plan.add_note(key, reasons.ReplacementStarting(key.service, first, node))
     if base.has_shared_data and _is_stuck_without_network_mount(context, key, spec, held):
         stay = frozenset(wanted)
-        message = (
-            "its data is on a network file system that no other node has mounted: its tasks stay"
-        )
-        plan.notes.append(StatusNote(service_display_name(key), message))
+        plan.add_note(key, reasons.NetworkMountMissing())
     return stay
 
 
@@ -677,13 +666,8 @@ def _new_task_limit(
         return vacant
     bound = task_capacity_bound(context, record.spec)
     if vacant > bound:
-        message = (
-            f"{vacant - bound} of its {len(wanted)} replicas are not tried yet: the nodes "
-            "lack the capacity for that many"
-        )
-        plan.notes.append(
-            StatusNote(service_display_name(ServiceKey(record.project, record.spec.name)), message)
-        )
+        key = ServiceKey(record.project, record.spec.name)
+        plan.add_note(key, reasons.TooManyReplicas(vacant - bound, len(wanted)))
     return bound
 
 
@@ -839,9 +823,7 @@ def _record_rollout_change(
     elif verdict is not None and verdict != stored:
         plan.verdicts.append(StoreVerdict(verdict, verdict.state.name.lower().replace("_", " ")))
     if verdict is not None and verdict.state is RolloutState.PAUSED:
-        plan.notes.append(
-            StatusNote(service_display_name(key), f"its update has stopped: {verdict.message}")
-        )
+        plan.add_note(key, reasons.UpdatePaused(verdict.message))
 
 
 def _revisions_of_waiting_slots(

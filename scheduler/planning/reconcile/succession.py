@@ -14,12 +14,13 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dray.model import ServiceKey, ServiceRecord, UpdateOrder
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile.actions import (
     Action,
     ActionReason,
     CreateTask,
     MoveTask,
-    StatusNote,
 )
 from dray.scheduler.planning.reconcile.data.database_servers import (
     are_rival_servers,
@@ -29,7 +30,7 @@ from dray.scheduler.planning.reconcile.data.database_servers import (
 from dray.scheduler.planning.reconcile.data.users import DataMount, list_data_mounts, list_mounts
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
-from dray.scheduler.planning.reconcile.services import ServicePlan, service_display_name
+from dray.scheduler.planning.reconcile.services import ServicePlan
 from dray.scheduler.store.core.snapshot import VolumeKey
 
 _POLL_INTERVAL_S: Final = 1.0  # the end of another project's task triggers no plan of this one
@@ -52,22 +53,22 @@ def wait_for_predecessors(context: PlanningContext, key: ServiceKey, plan: Servi
         return
     writers = _Writers(context, key)
     allowed: list[Action] = []
-    reasons: dict[str, None] = {}
+    waits: list[Reason] = []
     for action in plan.start_actions:
         assert isinstance(action, CreateTask | MoveTask), action
-        reason = ""
+        reason: Reason | None = None
         for writer in writers.list_for(action):
             if _must_stop_first(action, writer):
                 assert isinstance(action, MoveTask), action
                 action = replace(action, order=UpdateOrder.STOP_FIRST)
             reason = reason or _explain_wait(context, action, writer)
         if reason and not _only_stops_old_task(context, action):
-            reasons[reason] = None
+            waits.append(reason)
         else:
             allowed.append(action)
     plan.start_actions = allowed
-    if reasons:
-        plan.notes.append(StatusNote(service_display_name(key), next(iter(reasons))))
+    if waits:
+        plan.add_note(key, waits[0])
 
 
 def _must_stop_first(action: CreateTask | MoveTask, writer: _Writer) -> bool:
@@ -86,21 +87,21 @@ def _only_stops_old_task(context: PlanningContext, action: CreateTask | MoveTask
     )
 
 
-def _explain_wait(context: PlanningContext, action: CreateTask | MoveTask, writer: _Writer) -> str:
-    """Return why a new task waits for a writer; empty: they may run together."""
+def _explain_wait(
+    context: PlanningContext, action: CreateTask | MoveTask, writer: _Writer
+) -> Reason | None:
+    """Return why a new task waits for a writer; None: they may run together."""
     task = writer.item.task
-    other = f"{service_display_name(task.slot.service_key)}.{task.slot.slot}"
-    data = writer.name if writer.name.startswith("/") else f"volume {writer.name}"
     if writer.is_handing_over or (writer.is_rival_server and task.stop):
         if task.slot.project != action.slot.project:
             context.request_wakeup_at(context.now_unix_s + _POLL_INTERVAL_S)
         node = context.node_name(writer.item.node_id)
-        return f"waits until {other} has stopped on {node}: it still writes to {data}"
+        return reasons.PredecessorWrites(task.slot, node, writer.name)
     # Writes refuse this setting, but a project may have it from before they did.
     is_autoscaled = context.snapshot.services[action.slot.service_key].spec.dray.autoscale
     if is_autoscaled and writer.is_rival_server and action.reason is ActionReason.NEW_SLOT:
-        return f"autoscaling adds no second database server: {other} writes to {data}"
-    return ""
+        return reasons.SecondServerRefused(task.slot, writer.name)
+    return None
 
 
 class _Writers:

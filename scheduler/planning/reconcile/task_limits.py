@@ -1,4 +1,4 @@
-"""Limits how many of a service's tasks start, move or stop: by budget, addresses and capacity.
+"""Limits how many of a service's tasks start or stop: by addresses, capacity and health.
 
 A service keeps a static address (`ipv4_address`) for as long as its newest revision names it, or an
 older one that its tasks run or its rollout may restore. So an address that an update gives up is
@@ -19,7 +19,6 @@ from typing import Final
 
 from dray.model import AttemptState, ServiceKey, ServiceRevision, ServiceSpec
 from dray.names import TaskId
-from dray.scheduler.planning.reconcile.budget import DisruptionBudget, is_disrupted
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -27,30 +26,6 @@ from dray.views import RolloutState
 
 TASK_CAPACITY_BOUND_MIN: Final = 1_000  # this many new tasks are tried without checking capacity
 OVERCOMMIT_FACTOR_MAX: Final = 10  # the largest overcommit factor of a node class
-
-
-def slots_over_budget(
-    context: PlanningContext,
-    unavailable_max: int | None,
-    wanted: Collection[int],
-    held: Mapping[int, list[AssignedTask]],
-) -> frozenset[int]:
-    """Return the slots that must not yet leave nodes that are being drained or rebalanced."""
-    if unavailable_max is None:
-        return frozenset()
-    disrupted = (number for number in wanted if is_disrupted(context, held.get(number, ())))
-    budget = DisruptionBudget(unavailable_max, disrupted)
-    leaving = sorted(
-        number
-        for number in wanted
-        if number not in budget.disrupted
-        and any(
-            context.is_drained(item.node_id) or item.task.task_id in context.departures_by_task
-            for item in held[number]
-            if not item.task.stop
-        )
-    )
-    return frozenset(number for number in leaving if not budget.claim(number))
 
 
 def static_addresses(spec: ServiceSpec) -> frozenset[str]:

@@ -27,6 +27,7 @@ from dray.model import (
     ServiceSpec,
     has_data,
 )
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile.actions import ImageNeed, StatusNote
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
@@ -44,7 +45,6 @@ from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RolloutState
 
-CONFIRMATION_NOTE_PREFIX: Final = "the update waits for"
 LATE_RESPONSE_S: Final = 2.0
 UNFINISHED_ROLLOUT_STATES: Final = ACTIVE_ROLLOUT_STATES | {RolloutState.PAUSED}
 
@@ -139,11 +139,8 @@ def confirm_reports(
     if silent and context.now_unix_s < after_unix_s + LATE_RESPONSE_S:
         context.request_wakeup_at(after_unix_s + LATE_RESPONSE_S)
     elif silent:
-        message = (
-            f"{CONFIRMATION_NOTE_PREFIX} {min(silent)} to confirm that its new tasks still run; "
-            f"to go on without it, use `dray node drain {min(silent)}`"
-        )
-        if (note := StatusNote(f"{key.project}/{key.service}", message)) not in notes:
+        reason = reasons.ConfirmationPending(min(silent))
+        if (note := StatusNote(f"{key.project}/{key.service}", reason)) not in notes:
             notes.append(note)
     return not silent
 

@@ -15,8 +15,11 @@ from dray.model import (
     StringMap,
 )
 from dray.names import NodeId, slot_name
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement import RefusalReason, UnplacedSlots
 from dray.scheduler.planning.placement.result import NODE_CHOICE_FIELD, NodeChoice
+from dray.scheduler.planning.reason_text import describe
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import (
     ActionReason,
     CreateTask,
@@ -26,9 +29,8 @@ from dray.scheduler.planning.reconcile import (
     StopTask,
     service_display_name,
 )
-from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
-from dray.scheduler.planning.reconcile.inputs.planning_context import RELIEF_REASON, describe_reason
+from dray.scheduler.planning.reconcile.inputs.planning_context import describe_reason, is_relief
 from dray.scheduler.planning.round.anonymous_volumes import anonymous_volume_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
 from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, RemoveTaskEdit
@@ -146,7 +148,9 @@ def task_action_events(
         if added is not None and step.node_choice is not None:
             is_moved = action.reason is ActionReason.REBALANCED
             choice = NodeChoice.MOVED if is_moved else step.node_choice
-            choice = NodeChoice.RELIEF if reason == RELIEF_REASON else choice
+            choice = (
+                NodeChoice.RELIEF if is_moved and is_relief(snapshot.moves, action.slot) else choice
+            )
             fields = ((NODE_CHOICE_FIELD, choice.name.lower()), *fields)
         yield EventDraft(
             EventKind.TASK, EventLevel.INFO, subject, f"{message}: {reason}", reason, fields
@@ -196,28 +200,31 @@ def _volume_left_behind_event(
 
 
 def pending_reasons_and_events(
-    round_plan: RoundPlan, last_reasons: Mapping[SlotKey, str]
-) -> tuple[dict[SlotKey, str], list[EventDraft]]:
+    round_plan: RoundPlan, last_reasons: Mapping[SlotKey, Reason]
+) -> tuple[dict[SlotKey, Reason], list[EventDraft]]:
     """Return what slots wait for, and events for those with a new reason to have no node.
 
     Args:
         last_reasons: The last reason of each pending slot.
     """
-    pending: dict[SlotKey, str] = {}
+    pending: dict[SlotKey, Reason] = {}
     drafts: list[EventDraft] = []
-    lost_volumes: dict[str, list[str]] = {}
+    lost_volumes: dict[str, list[Reason]] = {}
     for note in round_plan.plan.notes:
-        if RECOVER_COMMAND in note.message:
-            lost_volumes.setdefault(note.subject, []).append(note.message)
+        if reasons.needs_volume_recovery(note.reason):
+            lost_volumes.setdefault(note.subject, []).append(note.reason)
     for unplaced in round_plan.placement.unplaced:
         notes = lost_volumes.get(service_display_name(unplaced.slots[0].service_key), ())
         reason = _pending_reason(unplaced, notes)
-        fresh = [slot for slot in unplaced.slots if last_reasons.get(slot) != reason]
+        # Slots share their reason, so most are recognized by identity, which is faster.
+        last = last_reasons.get(unplaced.slots[0])
+        known = (last,) if last == reason else (reason,)
+        fresh = [slot for slot in unplaced.slots if last_reasons.get(slot) not in known]
         pending.update(dict.fromkeys(unplaced.slots, reason))
         if fresh:
             first = fresh[0]
             more = f" and {len(fresh) - 1} more" if len(fresh) > 1 else ""
-            message = f"{_slot_display_name(first)}{more}: no suitable node: {reason}"
+            message = f"{_slot_display_name(first)}{more}: no suitable node: {describe(reason)}"
             drafts.append(
                 EventDraft(
                     EventKind.TASK,
@@ -230,16 +237,15 @@ def pending_reasons_and_events(
     return {**pending, **round_plan.wait_by_slot}, drafts
 
 
-def _pending_reason(unplaced: UnplacedSlots, lost_volume_notes: Sequence[str]) -> str:
+def _pending_reason(unplaced: UnplacedSlots, lost_volume_notes: Sequence[Reason]) -> Reason:
     """Return why slots have no node; a lost volume is a more useful cause than the refusals."""
     nearest = unplaced.closest_node
     if lost_volume_notes and nearest is not None and nearest.reason in _LOST_VOLUME_REFUSALS:
-        return "; ".join(lost_volume_notes)
+        return reasons.VolumesNeedRecovery(tuple(lost_volume_notes))
     if unplaced.explanation:
-        return unplaced.explanation
-    if not unplaced.refusals:
-        return "there are no nodes"
-    return ", ".join(f"{refusal.nodes} × {refusal.reason.value}" for refusal in unplaced.refusals)
+        return reasons.NoSuitableNode(unplaced.explanation)
+    counts = tuple((refusal.nodes, refusal.reason) for refusal in unplaced.refusals)
+    return reasons.NoSuitableNode("", counts)
 
 
 def _slot_display_name(slot: SlotKey) -> str:

@@ -15,8 +15,10 @@ from dataclasses import dataclass, field, replace
 from typing import Final, TypeAlias
 
 from dray.model import ServiceKey, ServiceRecord
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.catch import call_catching_errors
 from dray.scheduler.planning.placement import PlacementResult
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import Plan, PlanningFailure, PlanScope, service_display_name
 from dray.scheduler.planning.reconcile.verdicts import store_key_of_change
 from dray.scheduler.planning.round.plan import RoundPlan
@@ -159,7 +161,7 @@ class _BisectingPlanner:
             frozenset(self.deferred_projects).union(
                 *(part.deferred_projects for part in self.partial_plans)
             ),
-            {slot: text for part in self.partial_plans for slot, text in part.wait_by_slot.items()},
+            {slot: wait for part in self.partial_plans for slot, wait in part.wait_by_slot.items()},
             frozenset(need for part in self.partial_plans for need in part.image_needs),
         )
 
@@ -198,10 +200,10 @@ class FailingProjects:
         """The projects that failed when they were last planned."""
         return self._projects.keys()
 
-    def notes_by_service(self) -> dict[str, str]:
+    def notes_by_service(self) -> dict[str, tuple[Reason, ...]]:
         """Return the reason for each service of these projects, by subject."""
         return {
-            service_display_name(key): f"its project {project.reason}"
+            service_display_name(key): (reasons.ProjectFailing(project.reason),)
             for project in self._projects.values()
             for key in project.services
         }

@@ -15,6 +15,7 @@ from typing import Final
 from dray.model import Epoch, ServiceKey, SlotKey
 from dray.names import IdFactory, NodeId, TaskId
 from dray.scheduler.planning.placement import PlacementResult, TaskGroup, place
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import (
     Action,
     ActionReason,
@@ -68,7 +69,7 @@ class RoundPlan:
     steps: tuple[AssignmentStep, ...]
     pending_slots: tuple[SlotKey, ...] = ()
     deferred_projects: frozenset[str] = frozenset()
-    wait_by_slot: Mapping[SlotKey, str] = field(default_factory=dict)
+    wait_by_slot: Mapping[SlotKey, Reason] = field(default_factory=dict)
     image_needs: frozenset[ImageNeed] = frozenset()
 
     @property
@@ -122,8 +123,8 @@ def plan_round(
             snapshot, node_columns, view, plan, groups, placement, scope
         )
     gate = StopGate(context, node_columns).decide(plan.actions, placement.evictions)
-    waits = {(slot.service_key, text): None for slot, text in gate.wait_by_slot.items()}
-    notes = (StatusNote(service_display_name(key), text) for key, text in waits)
+    waits = {(slot.service_key, wait): None for slot, wait in gate.wait_by_slot.items()}
+    notes = (StatusNote(service_display_name(key), wait) for key, wait in waits)
     plan = replace(
         plan,
         actions=gate.actions,

@@ -13,6 +13,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from dray.model import AttemptState, Health, ServiceKey, SlotKey
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import AssignedTask
 from dray.scheduler.planning.reconcile.budget import Disruption, DisruptionBudget, get_limit
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet
@@ -25,8 +27,6 @@ from dray.scheduler.planning.reconcile.members import (
 )
 from dray.views import RolloutState
 
-SET_WAIT_PREFIX: Final = "set "
-BUDGET_HINT: Final = "; to go on without that, raise x-dray.unavailable_max"
 # While no member serves, a new one may be unable to become healthy before the next is replaced.
 REPAIR_INTERVAL_S: Final = 10.0
 
@@ -46,26 +46,26 @@ class SetBudget:
         self._surplus = sorted(assigned.difference(member_set.members))
         self._drained = {i.task.slot: i.node_id for i in tasks if context.is_drained(i.node_id)}
 
-    def admit(self, tasks: Iterable[AssignedTask], *, are_others_due: bool) -> dict[SlotKey, str]:
+    def admit(
+        self, tasks: Iterable[AssignedTask], *, are_others_due: bool
+    ) -> dict[SlotKey, Reason]:
         """Return what those tasks wait for that may not stop now.
 
         Args:
             are_others_due: Further members wait for a node or an image.
         """
-        waits: dict[SlotKey, str] = {}
+        waits: dict[SlotKey, Reason] = {}
         roles = [(item, check_role(self._context, item)) for item in tasks]
         has_others = are_others_due or not all(role and role.is_primary for _, role in roles)
         absent = set(self._set.services) - {item.task.slot.service_key for item, _ in roles}
         has_others = has_others or any(map(self._has_member_due, sorted(absent)))
         for item, role in roles:
             if role is None:
-                reason = "checking which member is the primary"
+                waits[item.task.slot] = reasons.PrimaryUnknown(self._set.name)
             elif role.is_primary and has_others:
-                reason = "the primary goes last"
-            else:
-                reason = self._claim(item)
-            if reason:
-                waits[item.task.slot] = f"{SET_WAIT_PREFIX}{self._set.name}: {reason}"
+                waits[item.task.slot] = reasons.PrimaryGoesLast(self._set.name)
+            elif reason := self._claim(item):
+                waits[item.task.slot] = reason
         return waits
 
     def _has_member_due(self, key: ServiceKey) -> bool:
@@ -83,7 +83,7 @@ class SetBudget:
         )
         return not all(role and role.is_primary for role in roles)
 
-    def _claim(self, item: AssignedTask) -> str:
+    def _claim(self, item: AssignedTask) -> Reason | None:
         """Return why a member must keep running; if it need not, count it as down."""
         context, slot = self._context, item.task.slot
         attempt = context.latest_attempt(item)
@@ -95,16 +95,18 @@ class SetBudget:
                 other for other in (self._changing if is_broken else self._down) if other != slot
             ]
             if not DisruptionBudget(limit, down).can_spare(slot):
-                return self._describe_wait(down)
+                return self._explain_wait(down)
             if self._surplus and not self._down:
-                return f"{self._set.format_members(self._surplus)} must stop first"
+                return reasons.SurplusMembers(
+                    self._set.name, self._set.format_members(self._surplus)
+                )
             drained = [] if is_broken or slot in self._drained else list(self._drained)
             if not DisruptionBudget(limit, (*down, *drained)).can_spare(slot):
                 node = context.node_name(self._drained[drained[0]])
                 name = self._set.format_members(drained[:1])
-                return f"{name} is on a drained node; to go on, run `dray node activate {node}`"
+                return reasons.MemberDrained(self._set.name, name, node)
         self._down[slot] = self._changing[slot] = None
-        return ""
+        return None
 
     def _needs_repair(self, item: AssignedTask) -> bool:
         """Return whether a task is broken, and already was when its update began."""
@@ -118,20 +120,17 @@ class SetBudget:
         )
         return not was_well and context.observed.is_task_broken(item.task.task_id)
 
-    def _describe_wait(self, down: list[SlotKey]) -> str:
-        """Return the wait for some members, and how to end it unless it ends by itself."""
+    def _explain_wait(self, down: list[SlotKey]) -> Reason:
+        """Return the wait for some members, by whether it ends without a user."""
         context, names = self._context, self._set.format_members(down)
         others = [member for member in down if member not in self._changing]
-        text = f"{names} must serve first"
         if not others:
-            return text
+            return reasons.MembersChanging(self._set.name, names)
         if all(any(map(context.is_task_serving, list_member_tasks(context, m))) for m in others):
-            return f"{names} must stay healthy for a while first"
+            return reasons.MembersUnproven(self._set.name, names)
         stopped = [m for m in down if context.snapshot.services[m.service_key].spec.is_stopped]
-        text += f" (`dray start {stopped[0].project}/{stopped[0].service}`)" if stopped else ""
-        if self._set.is_presumed:
-            return f"{text}; if they are independent, add `x-dray: {{set: false}}`"
-        return f"{text}{BUDGET_HINT}"
+        service = stopped[0].service_key if stopped else None
+        return reasons.MembersDown(self._set.name, names, service, self._set.is_presumed)
 
     def _is_changing(self, item: AssignedTask) -> bool:
         """Return whether a task stops for a successor, or is a successor that still starts."""

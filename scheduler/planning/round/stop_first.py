@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import Final, TypeAlias
 
 from dray.model import ServiceKey, SlotKey, UpdateOrder
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement import (
     PlacementResult,
     PlacementView,
@@ -85,15 +86,11 @@ def fall_back_to_stop_first(
     if not converted and not ending:
         return plan, placement
     notes = {
-        service_display_name(slot.service_key): refused[slot].refusals[0].reason.value
+        service_display_name(slot.service_key): refused[slot].refusals[0].reason
         for slot in converted
     }
     new_notes = tuple(
-        StatusNote(
-            subject,
-            f"the update stops old tasks first: old and new do not both fit ({reason})",
-        )
-        for subject, reason in notes.items()
+        StatusNote(subject, reasons.OverlapDoesNotFit(reason)) for subject, reason in notes.items()
     )
     actions = tuple(converted.get(action.slot, action) for action in plan.actions)
     left = _without_slots(placement.unplaced, converted.keys() | ending)

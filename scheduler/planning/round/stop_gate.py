@@ -38,8 +38,10 @@ from dray.model import (
     TaskAssignment,
     UpdateOrder,
 )
-from dray.names import NodeId, TaskId, slot_name
+from dray.names import NodeId, TaskId
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement import Eviction, UnplacedSlots, place, update_placement_view
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import (
     Action,
     ActionReason,
@@ -60,7 +62,7 @@ from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_s
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
-from dray.scheduler.planning.round.set_budget import BUDGET_HINT, SET_WAIT_PREFIX, SetBudget
+from dray.scheduler.planning.round.set_budget import SetBudget
 from dray.scheduler.store.core.snapshot import Snapshot
 
 _NAMED_SLOTS_MAX: Final = 3
@@ -123,14 +125,14 @@ class GateDecision:
         actions: The plan's actions that may be carried out.
         evictions: The stops of displaced tasks that may be carried out.
         unplaced: The slots whose successors would have no node.
-        wait_by_slot: What other slots wait for, and how to end the wait.
+        wait_by_slot: What other slots wait for.
         image_needs: The images that they wait for.
     """
 
     actions: tuple[Action, ...] = ()
     evictions: tuple[StopTask, ...] = ()
     unplaced: tuple[UnplacedSlots, ...] = ()
-    wait_by_slot: dict[SlotKey, str] = field(default_factory=dict)
+    wait_by_slot: dict[SlotKey, Reason] = field(default_factory=dict)
     image_needs: set[ImageNeed] = field(default_factory=set)
 
 
@@ -236,8 +238,7 @@ class StopGate:
         if self._observed.is_task_broken(task_id) or budget.claim(slot.slot):
             return True
         others = sorted(budget.disrupted - {slot.slot})[:_NAMED_SLOTS_MAX]
-        names = ", ".join(slot_name(key.service, number) for number in others)
-        self._decision.wait_by_slot[slot] = f"{names} must serve first{BUDGET_HINT}"
+        self._decision.wait_by_slot[slot] = reasons.ReplicasDown(key.service, tuple(others))
         return False
 
     def _place_successors(self, moves: Sequence[MoveTask]) -> dict[SlotKey, NodeId]:
@@ -290,17 +291,10 @@ class StopGate:
             return True
         self._decision.image_needs.add(need)
         node = self._snapshot.nodes.get(node_id)
-        state = "is pulling the image" if check is None else check.failure
-        self._decision.wait_by_slot[slot] = (
-            f"{node.name if node else node_id} {state}; no task stops until it is there, "
-            "except by `dray stop`"
+        self._decision.wait_by_slot[slot] = reasons.ImagePending(
+            node.name if node else node_id, check.failure if check else ""
         )
         return False
-
-
-def is_budget_wait(reason: str) -> bool:
-    """Return whether a slot's reason to wait is another replica, which no new node would help."""
-    return reason.startswith(SET_WAIT_PREFIX) or reason.endswith(BUDGET_HINT)
 
 
 def _find_gap(action: Action) -> MoveTask | None:

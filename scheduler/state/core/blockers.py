@@ -17,7 +17,8 @@ from dray.model import (
     ServiceRecord,
 )
 from dray.names import NodeId
-from dray.scheduler.planning.reconcile.dependencies import WAIT_PREFIX
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reason_text import describe, describe_all
 from dray.scheduler.planning.reconcile.jobs import START_GRACE_S, is_run_outdated
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.snapshot import Snapshot
@@ -61,10 +62,13 @@ def _is_waiting(state: _State, key: ServiceKey) -> bool:
     """Return whether the planner holds a service back; one that is deployed never waits."""
     notes = state.leader_state.planning_notes if state.leader_state else {}
     rollout = state.snapshot.rollouts.get(key)
-    is_updating = rollout is not None and rollout.state is RolloutState.RUNNING
-    message = rollout.message if rollout is not None and is_updating else ""
-    note = notes.get(f"{key.project}/{key.service}", "")
-    return note.startswith(WAIT_PREFIX) or message.startswith(WAIT_PREFIX)
+    if rollout is not None and rollout.state is RolloutState.RUNNING and rollout.message:
+        # A running update has a message only while it is held; a canary with traffic holds itself.
+        canary = rollout.canary
+        if not (canary and canary.step and canary.percent):
+            return True
+    own = notes.get(f"{key.project}/{key.service}", ())
+    return any(isinstance(note, reasons.DependencyWait) for note in own)
 
 
 def _describe_fate(state: _State, dependency: Dependency, record: ServiceRecord) -> str:
@@ -122,11 +126,11 @@ def drain_blockers(
         if task.node_id not in drained or task.state is SlotState.STOPPING or task.node_id is None:
             continue
         service = f"{task.slot.project}/{task.slot.service}"
-        if reason := memory.pending_reasons.get(task.slot):
-            reason = "there is no other node" if len(snapshot.nodes) == 1 else reason
+        if pending := memory.pending_reasons.get(task.slot):
+            reason = "there is no other node" if len(snapshot.nodes) == 1 else describe(pending)
             cause.setdefault(task.node_id, f", until another node can take them: {reason}")
-        elif note := memory.planning_notes.get(service):
-            cause.setdefault(task.node_id, f": {note}")
+        elif notes := memory.planning_notes.get(service):
+            cause.setdefault(task.node_id, f": {describe_all(notes)}")
         else:
             continue
         counts[task.node_id] += 1

@@ -40,15 +40,19 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.placement.needs import find_need
+from dray.scheduler.planning.reason_text import describe, describe_all
+from dray.scheduler.planning.reasons import (
+    ConfirmationPending,
+    FailoverDelay,
+    Reason,
+    needs_volume_recovery,
+)
 from dray.scheduler.planning.reconcile import (
     AssignedTask,
     NodeObservation,
     ObservedState,
     TaskIndex,
 )
-from dray.scheduler.planning.reconcile.data.copies import RECOVER_COMMAND
-from dray.scheduler.planning.reconcile.failover import FAILOVER_DELAY_NOTE_SUFFIX
-from dray.scheduler.planning.reconcile.updates import CONFIRMATION_NOTE_PREFIX
 from dray.scheduler.planning.rollout.advance import LAST_WATCH_S
 from dray.scheduler.state.core.blockers import (
     describe_dead_dependency,
@@ -349,14 +353,10 @@ class ClusterState:
     def _pending_reason(self, slot: SlotKey) -> str:
         if self.leader_state is None:
             return "there is no leader to place it"
-        service = f"{slot.project}/{slot.service}"
-        reason = (
-            self.leader_state.pending_reasons.get(slot)
-            or self.leader_state.planning_notes.get(f"{service}.{slot.slot}")
-            or self.leader_state.planning_notes.get(service)
-        )
-        if reason:
-            return reason
+        if reason := self.leader_state.pending_reasons.get(slot):
+            return describe(reason)
+        if notes := self._get_planning_notes(slot.service_key):
+            return describe_all(notes)
         is_taken = any(
             assigned.task.slot == slot
             for assigned in self.task_index.tasks_of_service(slot.service_key)
@@ -500,24 +500,27 @@ class ClusterState:
         """Return why an update does not go on, once for each reason."""
         if self.leader_state is None:
             return []
-        note = self.leader_state.planning_notes.get(f"{key.project}/{key.service}", "")
-        if note.startswith(CONFIRMATION_NOTE_PREFIX):
-            return [note]
+        notes = self._get_planning_notes(key)
+        if any(isinstance(note, ConfirmationPending) for note in notes):
+            return [describe_all(notes)]
         pending = self.leader_state.pending_reasons
         kept = (SlotState.RUNNING, SlotState.UNHEALTHY, SlotState.FAILED)
         reasons = (pending.get(task.slot) for task in tasks if task.state in kept)
-        return [f"the update waits: {reason}" for reason in dict.fromkeys(reasons) if reason]
+        texts = dict.fromkeys(describe(reason) for reason in dict.fromkeys(reasons) if reason)
+        return [f"the update waits: {text}" for text in texts]
+
+    def _get_planning_notes(self, key: ServiceKey) -> tuple[Reason, ...]:
+        notes = self.leader_state.planning_notes if self.leader_state else {}
+        return notes.get(f"{key.project}/{key.service}", ())
 
     def _lost_node_notes(self, key: ServiceKey, tasks: list[Task]) -> tuple[str, ...]:
         """Return the leader's note on tasks that wait for a lost node: its volumes, or a delay."""
-        note = (
-            self.leader_state.planning_notes.get(f"{key.project}/{key.service}", "")
-            if self.leader_state
-            else ""
+        notes = self._get_planning_notes(key)
+        is_about_node = any(
+            isinstance(note, FailoverDelay) or needs_volume_recovery(note) for note in notes
         )
-        is_about_node = RECOVER_COMMAND in note or FAILOVER_DELAY_NOTE_SUFFIX in note
         is_waiting = is_about_node and any(task.state is SlotState.UNKNOWN for task in tasks)
-        return (note,) if is_waiting else ()
+        return (describe_all(notes),) if is_waiting else ()
 
     def _problem_reasons(self, tasks: list[Task]) -> list[str]:
         """Return the reasons of slots that are not in the desired state; pulls come last.

@@ -26,6 +26,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import NodeId, SchedulerId, TaskId
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import ObservedState, TaskIndex
 from dray.scheduler.state.core.traffic import TrafficRates
 from dray.views import (
@@ -79,7 +80,7 @@ class LeaderState:
         orphans: Containers without an assignment, by node.
         image_pulls: Images that are being pulled, by node.
         condition_reasons: One sentence on each node's condition.
-        pending_reasons: Why slots have no task: one sentence each, from the last round.
+        pending_reasons: Why slots have no task, from the last round.
         planning_notes: Why the last round postponed or skipped something, by subject: "shop/web".
         earlier_attempts: Earlier attempts of tasks, newest first.
         last_round: The last round; None: none yet.
@@ -97,8 +98,8 @@ class LeaderState:
     orphans: Mapping[NodeId, tuple[Orphan, ...]] = field(default_factory=dict)
     image_pulls: Mapping[NodeId, tuple[PullProgress, ...]] = field(default_factory=dict)
     condition_reasons: Mapping[NodeId, str] = field(default_factory=dict)
-    pending_reasons: Mapping[SlotKey, str] = field(default_factory=dict)
-    planning_notes: Mapping[str, str] = field(default_factory=dict)
+    pending_reasons: Mapping[SlotKey, Reason] = field(default_factory=dict)
+    planning_notes: Mapping[str, tuple[Reason, ...]] = field(default_factory=dict)
     earlier_attempts: Mapping[TaskId, tuple[AttemptReport, ...]] = field(default_factory=dict)
     last_round: RoundStatus | None = None
     planned_revision: StoreRevision | None = None

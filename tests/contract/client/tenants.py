@@ -20,6 +20,7 @@ from dray.model import (
     ServiceMode,
     ServiceModeKind,
 )
+from dray.scheduler.planning import reasons
 from dray.tls import client_channel
 from dray.views import Orphan, Role, StorageAnswer, StoredImage, StoredVolume, User
 from tests.contract.client.raw_calls import RPCS, build_request, send_request
@@ -57,7 +58,10 @@ async def report_node_state(made):
     made.lead(
         orphans={node_id(1): tuple(Orphan(task_id(9), a_slot(project=name)) for name in PROJECTS)},
         problems=tuple(f"project {name} cannot be planned" for name in PROJECTS),
-        planning_notes={f"{own}/job": f"{other}/web has its address" for own, other in PAIRS},
+        planning_notes={
+            f"{own}/job": (reasons.UpdatePaused(f"{other}/web has its address"),)
+            for own, other in PAIRS
+        },
     )
     made.first.relays.scripts[node_id(1)] = [
         StorageAnswer(

@@ -32,6 +32,7 @@ from dray.model import (
     ServiceModeKind,
     ServiceRevision,
 )
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.jobs.runs import build_run_service
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -386,7 +387,11 @@ async def test_a_wait_ends_at_a_failed_migration_that_the_command_did_not_name(
         await client.apply_project(project_of(web, migrate))
         verdict = JobVerdict(a_slot(1, "migrate"), ServiceRevision(1), 1, "")
         await made.write(Put(keys.job_key(verdict.slot), encode(verdict)))
-        made.lead(planning_notes={"shop/web": "waits for migrate to complete"})
+        made.lead(
+            planning_notes={
+                "shop/web": (reasons.DependencyWait("migrate", reasons.Awaited.COMPLETION),)
+            }
+        )
         status, _, err = await run_command(made, *command.split(), "--timeout", "5")
         assert status == ExitCode.REFUSED
         assert "shop/migrate has failed" in err

@@ -25,6 +25,7 @@ from dray.model import (
     RebalanceMode,
 )
 from dray.names import NodeId, RequestId
+from dray.scheduler.planning import reasons
 from dray.scheduler.state.core.interfaces import Relay
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import encode
@@ -120,7 +121,12 @@ async def test_tasks_that_cannot_leave_a_drained_node_are_reported() -> None:
             "`dray explain shop/web` says why"
         )
         await client.update_node("n1", availability=Availability.DRAIN)
-        made.lead(pending_reasons={a_slot(1): "no", a_slot(2): "no"})
+        made.lead(
+            pending_reasons={
+                a_slot(1): reasons.NoSuitableNode("no"),
+                a_slot(2): reasons.NoSuitableNode("no"),
+            }
+        )
         service = (await client.get_service("shop", "web")).service
         assert service is not None
         assert service.problems == (
@@ -141,11 +147,11 @@ async def test_an_update_without_a_node_says_why() -> None:
         await client.apply_project(project_of(a_service("web", image="web:2")))
         rollout = RolloutVerdict(a_slot(1).service_key, RolloutState.RUNNING, 1, 2, 0.0)
         await made.write(Put(keys.rollout_key(rollout.service), encode(rollout)))
-        made.lead(pending_reasons={a_slot(1): "no memory"})
+        made.lead(pending_reasons={a_slot(1): reasons.NoSuitableNode("no memory")})
         service = (await client.get_service("shop", "web")).service
         assert service.problems == ("the update waits: no memory",)
         made.report(running(a_task(1), health=Health.UNHEALTHY))
-        made.lead(pending_reasons={a_slot(1): "no memory"})
+        made.lead(pending_reasons={a_slot(1): reasons.NoSuitableNode("no memory")})
         service = (await client.get_service("shop", "web")).service
         assert "the update waits: no memory" in service.problems
 
@@ -158,9 +164,14 @@ async def test_a_task_that_its_volume_holds_does_not_wait_for_capacity() -> None
         await made.assign({1: [a_task(1)]})
         made.report(running(a_task(1)))
         await client.update_node("n1", availability=Availability.DRAIN)
-        made.lead(planning_notes={"shop/web": "volume shop/data keeps web on n1"})
+        made.lead(
+            planning_notes={"shop/web": (reasons.VolumeBlocksDrain("web", "shop/data", "n1"),)}
+        )
         problems = (await client.get_service("shop", "web")).service.problems
-        assert "1 task stays on n1, which is drained: volume shop/data keeps web on n1" in problems
+        assert (
+            "1 task stays on n1, which is drained: volume shop/data keeps web on n1, "
+            "which is being drained. Options: dray volume move shop/data NODE"
+        ) in problems
 
 
 async def test_a_drain_warns_of_anonymous_volumes_that_stay_behind(monkeypatch) -> None:

@@ -7,6 +7,7 @@ import pytest
 from dray.client import Client
 from dray.cluster.node_messages import PullProgress
 from dray.model import AttemptReport, AttemptState
+from dray.scheduler.planning import reasons
 from dray.views import SlotState
 from tests.contract.client.rig import Cluster, cluster, project_of, with_nodes
 from tests.support.builders import a_container, a_service, a_slot, a_task, node_id, task_id
@@ -64,7 +65,7 @@ async def test_a_service_shows_the_slowest_nodes_pull_progress() -> None:
                 node_id(number): (PullProgress(IMAGE, done * MB, total * MB),)
                 for number, (done, total) in pulls.items()
             },
-            pending_reasons={a_slot(4): "no node has 2 GiB of memory"},
+            pending_reasons={a_slot(4): reasons.NoSuitableNode("no node has 2 GiB of memory")},
         )
         told = ("no node has 2 GiB of memory", f"pulling {IMAGE}: 120 of 480 MB")
         service = (await client.get_service("shop", "web")).service

@@ -40,6 +40,7 @@ from dray.model import (
     WitnessEvidence,
 )
 from dray.names import ClusterId
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation
 from dray.scheduler.state.core.cluster import HEALTH_PENDING_REASON
 from dray.scheduler.store.core import keys
@@ -83,7 +84,7 @@ async def three_replicas(made: Cluster, client: Client) -> None:
     await client.apply_project(project_of(a_service("web", replicas=3)))
     await made.assign({1: [a_task(1, a_slot(1))], 2: [a_task(2, a_slot(2))]})
     made.report(running(a_task(1)), running(a_task(2), health=Health.STARTING))
-    made.lead(pending_reasons={a_slot(3): "no node has 2 GiB of memory"})
+    made.lead(pending_reasons={a_slot(3): reasons.NoSuitableNode("no node has 2 GiB of memory")})
 
 
 def states(reply: ListTasksResponse) -> list[tuple[int, SlotState]]:
@@ -129,9 +130,13 @@ async def test_tasks_are_shown_as_they_are_by_any_scheduler() -> None:
             running(a_task(1)),
         )
         assert third.reason == "no node has 2 GiB of memory"
-        made.lead(planning_notes={"shop/web": "waits for db"})
-        assert (await client.list_tasks("shop")).tasks[2].reason == "waits for db"
-        made.lead(pending_reasons={a_slot(3): "no node has 2 GiB of memory"})
+        made.lead(
+            planning_notes={"shop/web": (reasons.DependencyWait("db", reasons.Awaited.START),)}
+        )
+        assert (await client.list_tasks("shop")).tasks[2].reason == "waits for a task of db to run"
+        made.lead(
+            pending_reasons={a_slot(3): reasons.NoSuitableNode("no node has 2 GiB of memory")}
+        )
         service = (await client.get_service("shop", "web")).service
         assert service is not None
         assert (service.desired, service.is_converged) == (3, False)
@@ -434,7 +439,10 @@ async def test_a_global_job_that_failed_has_not_converged() -> None:
         made.lead()
         assert await found() == (False, 0)
         revision = made.first.mirror.revision
-        made.lead(planned_revision=revision, planning_notes={"shop/job": "waits for db"})
+        made.lead(
+            planned_revision=revision,
+            planning_notes={"shop/job": (reasons.DependencyWait("db", reasons.Awaited.START),)},
+        )
         assert await found() == (False, 0)
         made.lead(planned_revision=revision)
         assert await found() == (True, 0), "no node is fit for it"

@@ -10,6 +10,7 @@ import pytest
 from dray.cli.dashboard.apply_changes import apply_change
 from dray.cli.dashboard.core.changes import RevertService
 from dray.model import Availability, Health
+from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.round.events import pending_reasons_and_events, task_action_events
@@ -111,7 +112,8 @@ def plan(snapshot, observed):
         snapshot = replace(snapshot, rollouts={WEB: begun.verdict}) if begun else snapshot
     waits, _ = pending_reasons_and_events(planned, {})
     events = task_action_events(planned, planned.steps)
-    return waits.get(a_slot(1), ""), [event.message for event in events]
+    wait = waits.get(a_slot(1))
+    return describe(wait) if wait else "", [event.message for event in events]
 
 
 @pytest.mark.parametrize("door", DOORS)

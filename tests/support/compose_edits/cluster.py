@@ -44,7 +44,9 @@ from dray.scheduler.commands.core import projects as writes
 from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.core.rules.contents import plan_contents
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
+from dray.scheduler.planning.reasons import Reason
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
+from dray.scheduler.planning.round.events import pending_reasons_and_events
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches, verdict_batches
@@ -113,7 +115,8 @@ class Cluster:
         self._ids = CountingIds()
         self._calls = 0
         self._attempts: dict[TaskId, AttemptReport] = {}
-        self._notes: dict[str, str] = {}
+        self._notes: dict[str, tuple[Reason, ...]] = {}
+        self._pending = {}
         numbers = range(1, NODES + 1)
         self._nodes = {node_id(number): _Node(node_id(number)) for number in numbers}
         records = [a_node(each, labels={"zone": "a" if each < NODES else "b"}) for each in numbers]
@@ -229,12 +232,8 @@ class Cluster:
             snapshot, observed, self._fleet,
             epoch=EPOCH, now_unix_s=self.now_unix_s, ids=self._ids,
         )  # fmt: skip
-        self._notes = {note.subject: note.message for note in planned.plan.notes}
-        self._notes |= {
-            f"{slot.project}/{slot.service}.{slot.slot}": each.explanation or str(each.refusals)
-            for each in planned.placement.unplaced
-            for slot in each.slots
-        }
+        self._notes = {note.subject: (note.reason,) for note in planned.plan.notes}
+        self._pending, _ = pending_reasons_and_events(planned, {})
         batches = [*verdict_batches(snapshot, planned.plan.verdicts)]
         batches += step_batches(snapshot, planned.steps, EPOCH)
         for batch in batches:
@@ -314,14 +313,16 @@ class Cluster:
         """Return why users are not told yet that all services have converged; empty: they are."""
         snapshot = self.snapshot()
         self._index.update(snapshot)
-        memory = LeaderState(self._observed(), planning_notes=self._notes)
+        memory = LeaderState(
+            self._observed(), pending_reasons=self._pending, planning_notes=self._notes
+        )
         state = ClusterState(snapshot, self._index, memory, self.now_unix_s)
         for key, record in sorted(snapshot.services.items()):
             if key.project != project:
                 continue
             service = state.service_view(record)
             if not service.is_converged:
-                told = [f"{name}: {note}" for name, note in self._notes.items()]
+                told = [f"{name}: {note}" for name, note in (self._notes | self._pending).items()]
                 return f"{key.service}: {'; '.join([*service.problems, *told]) or 'unknown'}"
         held = [key for key in self._index if key not in snapshot.services]
         return f"{held[0].service} is still there" if held else ""

@@ -21,7 +21,6 @@ from dray.scheduler.store.core.records import VolumeCopy, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
 from dray.views import StoredVolume
 
-RECOVER_COMMAND: Final = "dray volume failover"  # named by each note about a lost volume
 STALE_COPIES_MAX: Final = 64  # recorded for one volume; older ones are known only by reports
 NodeObservations: TypeAlias = Mapping[NodeId, NodeObservation]
 

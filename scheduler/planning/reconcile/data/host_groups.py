@@ -14,6 +14,7 @@ from functools import lru_cache
 from dray.cluster.host_ties import HostTie, find_host_ties
 from dray.model import GLOBAL_KINDS, ServiceKey
 from dray.names import NodeId
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement.columns.request import ColocationGroup
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.actions import (
@@ -79,12 +80,9 @@ class HostGroups:
             for other in sorted(tie.services) if here else ():
                 there = self._list_task_nodes([other]) if other.project == key.project else []
                 if there and set(here).isdisjoint(there):
-                    yield StatusNote(
-                        f"{key.project}/{key.service}",
-                        f"cannot reach {other.service} through {tie.medium}, as that runs on "
-                        f"{self._context.node_name(there[0])}; restart both, unless their data "
-                        "or constraints keep them apart",
-                    )
+                    node = self._context.node_name(there[0])
+                    reason = reasons.HostTieBroken(other.service, tie.medium, node)
+                    yield StatusNote(f"{key.project}/{key.service}", reason)
                     return
 
     def _annotate(self, action: CreateTask | MoveTask) -> Action:

@@ -36,10 +36,10 @@ from dray.model import (
     is_everywhere,
 )
 from dray.names import NodeId
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.placement.eligibility import is_eligible, may_be_eligible
 from dray.scheduler.planning.reconcile.actions import StatusNote, StoreVerdict, VerdictChange
 from dray.scheduler.planning.reconcile.data.copies import (
-    RECOVER_COMMAND,
     is_copy_gone,
     is_known_to_have_no_copy,
     is_node_lost,
@@ -183,11 +183,8 @@ def per_slot_pinnings(
         pinning = compute_volume_pinning(context, service, spec, held.get(slot, ()), slot)
         if node_id is not None and pinning.node_id is not None and node_id != pinning.node_id:
             here, there = context.node_name(pinning.node_id), context.node_name(node_id)
-            message = (
-                f"the data of replica {slot} is on {here}, and the data that all replicas share "
-                f"is on {there}: it cannot run until both are on one node"
-            )
-            note = StatusNote(f"{service.project}/{service.service}", message)
+            reason = reasons.ReplicaDataSplit(slot, here, there)
+            note = StatusNote(f"{service.project}/{service.service}", reason)
             pinning = VolumePinning(pinning.node_id, is_unsatisfiable=True, notes=(note,))
         pinnings[slot] = pinning
     return pinnings
@@ -540,9 +537,9 @@ def _is_newly_adopted(node: NodeObservation | None, pin: VolumePin) -> bool:
 def _split_data_note(
     context: PlanningContext, service: ServiceKey, pins: list[VolumePin]
 ) -> StatusNote:
-    where = ", ".join(f"{pin.volume} on {pinned_node_name(context.snapshot, pin)}" for pin in pins)
-    message = f"its data is on different nodes ({where}): move it to one node, or it cannot run"
-    return StatusNote(f"{service.project}/{service.service}", message)
+    where = tuple((pin.volume, pinned_node_name(context.snapshot, pin)) for pin in pins)
+    reason = reasons.DataSplit(where)
+    return StatusNote(f"{service.project}/{service.service}", reason)
 
 
 def _unavailable_volume_notes(
@@ -554,73 +551,68 @@ def _unavailable_volume_notes(
         replication = pin.replication or VolumeReplication()
         if pin.is_reverting:
             label = volume_display_name(context.snapshot, pin)
-            yield StatusNote(subject, f"waits while the data of volume {label} is reverted")
+            yield StatusNote(subject, reasons.VolumeReverting(label))
         elif pin.is_held:
             label = volume_display_name(context.snapshot, pin)
-            step = f": {pin.operation.step}" if pin.operation and pin.operation.step else ""
-            yield StatusNote(subject, f"waits for an operation on volume {label}{step}")
+            step = pin.operation.step if pin.operation else ""
+            yield StatusNote(subject, reasons.VolumeHeld(label, step))
         elif is_node_down_or_removed(context, pin.node_id) and not pin.is_given_up:
-            label = volume_display_name(context.snapshot, pin)
-            message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}"
-            if replication.holders:
-                names = ", ".join(map(context.node_name, replication.holders))
-                message += f"; {replication.problem or f'it is replicated to {names}'}"
-            elif _accepts_volume_loss(context, service):
-                other = _service_refusing_volume_loss(context, service, pin, 0)
-                message += (
-                    f"; {other.service} shares its volumes and does not accept their loss"
-                    if other
-                    else f"; it starts empty if the node stays down for {VOLUME_LOSS_GRACE_S:.0f} s"
-                )
-            options = f"{RECOVER_COMMAND} {label}"
-            status = context.snapshot.backup_statuses.get(VolumeKey(pin.project, pin.volume))
-            if status is not None and status.backups.succeeded_unix_s and not replication.holders:
-                options = f"dray volume restore {label} --at latest, or {options} to start empty"
-            name = pinned_node_name(context.snapshot, pin)
-            if (namesake := context.snapshot.node_names.get(name)) not in (None, pin.node_id) and (
-                namesake in nodes_with_stale_copy(context.snapshot, context.observed.nodes, pin)
-            ):
-                message += f"; {name} has joined again, with a copy"
-                options = f"{RECOVER_COMMAND} {label} --from {name}"
-            yield StatusNote(subject, f"{message}. Options: {options}")
+            yield StatusNote(subject, _explain_lost_volume(context, service, pin))
         elif context.is_drained(pin.node_id) and replication.is_pooled:
             if replication.problem:  # otherwise it is about to move
                 label = volume_display_name(context.snapshot, pin)
-                yield StatusNote(subject, f"volume {label}: {replication.problem}")
+                yield StatusNote(subject, reasons.VolumeCannotMove(label, replication.problem))
         elif context.is_drained(pin.node_id):
             name = context.node_name(pin.node_id)
             label = volume_display_name(context.snapshot, pin)
-            message = f"volume {label} keeps {service.service} on {name}, which is being drained"
-            yield StatusNote(subject, f"{message}. Options: dray volume move {label} NODE")
+            yield StatusNote(subject, reasons.VolumeBlocksDrain(service.service, label, name))
 
 
-def _describe_location(context: PlanningContext, pin: VolumePin) -> str:
+def _explain_lost_volume(
+    context: PlanningContext, service: ServiceKey, pin: VolumePin
+) -> reasons.VolumeLost:
+    snapshot, volume = context.snapshot, _locate_absent_volume(context, pin)
+    replication = pin.replication or VolumeReplication()
+    accepts_loss = not replication.holders and _accepts_volume_loss(context, service)
+    refusing = _service_refusing_volume_loss(context, service, pin, 0) if accepts_loss else None
+    status = snapshot.backup_statuses.get(VolumeKey(pin.project, pin.volume))
+    namesake = snapshot.node_names.get(volume.node)
+    return reasons.VolumeLost(
+        service.service,
+        volume,
+        holders=tuple(map(context.node_name, replication.holders)),
+        problem=replication.problem,
+        starts_empty_after_s=VOLUME_LOSS_GRACE_S if accepts_loss else None,
+        refusing_service=refusing.service if refusing else "",
+        has_backup=bool(status and status.backups.succeeded_unix_s),
+        has_rejoined=namesake not in (None, pin.node_id)
+        and namesake in nodes_with_stale_copy(snapshot, context.observed.nodes, pin),
+    )
+
+
+def _locate_absent_volume(context: PlanningContext, pin: VolumePin) -> reasons.AbsentVolume:
     if pin.is_removed:
-        return "whose current copy was removed"
-    state = "down" if context.is_registered(pin.node_id) else "removed"
-    if state == "down" and (node := context.node_observation(pin.node_id)) and node.is_host_up:
-        state = "up without its dray daemon; its containers may still run"
-    return f"which is on {pinned_node_name(context.snapshot, pin)} ({state})"
+        absence = reasons.Absence.COPY_REMOVED
+    elif not context.is_registered(pin.node_id):
+        absence = reasons.Absence.NODE_REMOVED
+    elif (node := context.node_observation(pin.node_id)) and node.is_host_up:
+        absence = reasons.Absence.DAEMON_DOWN
+    else:
+        absence = reasons.Absence.NODE_DOWN
+    name = volume_display_name(context.snapshot, pin)
+    return reasons.AbsentVolume(name, pinned_node_name(context.snapshot, pin), absence)
 
 
 def _cannot_start_empty_note(
     context: PlanningContext, service: ServiceKey, pin: VolumePin
 ) -> StatusNote:
     """Return the note of a service that may start empty, but has no node for it."""
-    snapshot = context.snapshot
-    label = volume_display_name(snapshot, pin)
-    message = f"{service.service} needs volume {label}, {_describe_location(context, pin)}, "
-    message += "and no suitable node can start it empty"
-    stale = nodes_with_stale_copy(snapshot, context.observed.nodes, pin)
-    if stale:
-        stale.sort(
-            key=lambda node_id: (
-                is_node_down_or_removed(context, node_id),
-                context.node_name(node_id),
-            )
-        )
-        name = context.node_name(stale[0])
-        message += f": {name} has a stale copy. Options: {RECOVER_COMMAND} {label} --from {name}"
-        if not pin.volume.startswith("/"):
-            message += f", or dray volume rm {label} --node {name}"
-    return StatusNote(f"{service.project}/{service.service}", message)
+    stale = nodes_with_stale_copy(context.snapshot, context.observed.nodes, pin)
+    stale.sort(key=lambda node: (is_node_down_or_removed(context, node), context.node_name(node)))
+    reason = reasons.CannotStartEmpty(
+        service.service,
+        _locate_absent_volume(context, pin),
+        stale_node=context.node_name(stale[0]) if stale else "",
+        is_bind_mount=pin.volume.startswith("/"),
+    )
+    return StatusNote(f"{service.project}/{service.service}", reason)

@@ -309,11 +309,17 @@ def moving_slots(moves: MovesRecord | None) -> list[SlotKey]:
 
 def describe_reason(moves: MovesRecord | None, slot: SlotKey, reason: ActionReason) -> str:
     """Return the reason of an action for users; a move for memory is planned as a rebalancing."""
-    if reason is ActionReason.REBALANCED and moves and moves.run:
-        task_ids = {move.task_id for move in moves.run.moves if move.slot == slot}
-        if any(move.task_id in task_ids for move in moves.reliefs):
-            return RELIEF_REASON
+    if reason is ActionReason.REBALANCED and is_relief(moves, slot):
+        return RELIEF_REASON
     return reason.value
+
+
+def is_relief(moves: MovesRecord | None, slot: SlotKey) -> bool:
+    """Return whether a slot is being moved because its node ran out of memory."""
+    if not (moves and moves.run):
+        return False
+    task_ids = {move.task_id for move in moves.run.moves if move.slot == slot}
+    return any(move.task_id in task_ids for move in moves.reliefs)
 
 
 def leaving_tasks(

@@ -40,6 +40,7 @@ from dray.scheduler.leader.election.driver import LeaderTerm
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
+from dray.scheduler.planning.reason_text import describe_all
 from dray.scheduler.planning.round import reconnection
 from dray.scheduler.planning.round.pacing import PAUSE_MAX_S
 from dray.scheduler.planning.round.plan import plan_round
@@ -286,7 +287,7 @@ async def test_a_wait_is_remembered_until_its_project_is_replanned(
         await world.until(1)
         while "shop/app" not in rounds.notes_by_subject:
             await asyncio.sleep(0.01)
-        assert "web" in rounds.notes_by_subject["shop/app"]
+        assert "web" in describe_all(rounds.notes_by_subject["shop/app"])
         await world.ask_for(a_service("other"), project="elsewhere")
         while not count(world.mirror.snapshot, a_key("other", "elsewhere")):
             await asyncio.sleep(0.01)

@@ -21,6 +21,7 @@ from dray.model import (
     RestartCondition,
     RestartPolicy,
 )
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.confirmations import CONFIRMATION_TIMEOUT_S
@@ -141,11 +142,12 @@ def depending(name, on, condition=DependencyCondition.HEALTHY, **options):
     return replace(a_service(name), depends_on=(Dependency(on, condition, **options),))
 
 
-def view_dependent(specs, report, waiting=("web",)):
+def view_dependent(specs, report, waiting=("web",), note=None):
     """Return the view of the first service; db has one task, and no restart policy."""
     db = a_service("db")
     db = replace(db, task=replace(db.task, restart=RestartPolicy(RestartCondition.NONE)))
-    notes = {f"shop/{name}": "waits for a task of db to run" for name in waiting}
+    note = note or reasons.DependencyWait("db", reasons.Awaited.START)
+    notes = {f"shop/{name}": (note,) for name in waiting}
     return view([*specs, db], [a_task(1, a_slot(1, "db"))], [report], notes=notes)
 
 
@@ -181,3 +183,9 @@ def test_only_a_service_that_waits_is_blocked():
     assert not view_dependent(chain, FAILED, ("web",)).blocked_reason
     assert not view_dependent([depending("web", "db")], FAILED, ()).blocked_reason
     assert not view_dependent([depending("web", "db", required=False)], FAILED).blocked_reason
+
+
+def test_a_wait_for_a_volume_is_not_blamed_on_a_failed_dependency():
+    """Its sentence also begins with "waits for", but it ends without a user."""
+    note = reasons.VolumeHeld("shop/data", "copy")
+    assert not view_dependent([depending("web", "db")], FAILED, note=note).blocked_reason

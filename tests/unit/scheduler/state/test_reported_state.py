@@ -320,7 +320,7 @@ def test_a_service_says_that_it_waits_for_its_failover_delay() -> None:
     verdicts = {node_id(1): NodeVerdict(node_id(1), worker.now_s)}
     snapshot = replace(state.snapshot, node_verdicts=verdicts)
     (note,) = reconcile(snapshot, state.leader_state.observed, worker.now_s, CountingIds()).notes
-    memory = replace(state.leader_state, planning_notes={note.subject: note.message})
+    memory = replace(state.leader_state, planning_notes={note.subject: (note.reason,)})
     problems = replace(state, leader_state=memory).service_view(worker.record).problems
     assert "not replaced before" in problems[0]  # `up` prints the first one while it waits
 

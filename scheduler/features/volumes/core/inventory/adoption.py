@@ -36,7 +36,6 @@ from dray.scheduler.features.volumes.core.inventory.search import (
 )
 from dray.scheduler.planning.placement.eligibility import ineligibility_reason, may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import (
-    RECOVER_COMMAND,
     pinned_node_name,
     stale_copy_on,
     volume_display_name,
@@ -250,7 +249,7 @@ class _Decision:
                     f"{spec.name} keeps {_label(use.name)} on "
                     f"{pinned_node_name(self._snapshot, pin)}. To use the copy on "
                     f"{self._describe({node_id: entry})} instead, stop {spec.name}, and run "
-                    f"`{RECOVER_COMMAND} {volume_display_name(self._snapshot, pin)} --from "
+                    f"`dray volume failover {volume_display_name(self._snapshot, pin)} --from "
                     f"{self._snapshot.nodes[node_id].name}`"
                 )
 

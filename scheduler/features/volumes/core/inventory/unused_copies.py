@@ -10,7 +10,6 @@ from dray.names import NodeId
 from dray.scheduler.features.volumes.core.inventory.search import is_database_mount
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
 from dray.scheduler.planning.reconcile.data.copies import (
-    RECOVER_COMMAND,
     pinned_node_name,
     stale_copy_on,
     volume_display_name,
@@ -67,7 +66,7 @@ def list_unused_copy_symptoms(snapshot: Snapshot) -> Iterator[Symptom]:
                 f"database in {pin.volume} on {', '.join(names)}"
             )
             step = (
-                f"to use that one, stop {service} and run {RECOVER_COMMAND} {label} --from "
+                f"to use that one, stop {service} and run dray volume failover {label} --from "
                 f"{names[0]}; otherwise remove it, or exclude its node by a constraint"
             )
             subject = f"{pin.project}/{service}"

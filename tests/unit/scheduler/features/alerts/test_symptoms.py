@@ -27,6 +27,7 @@ from dray.model import (
 from dray.scheduler.features.alerts.core.tracking import ProblemTracker, RelapseWatch
 from dray.scheduler.features.alerts.loop import list_symptoms
 from dray.scheduler.features.volumes.core import problems
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, TaskIndex
 from dray.scheduler.server import FEATURES
 from dray.scheduler.state.core.cluster import ClusterState
@@ -126,7 +127,10 @@ def roll_out(state):
         ({"report": replace(RUNNING, health=Health.UNHEALTHY)}, {"replicas": 30}),
         ({"report": replace(RUNNING, state=AttemptState.PULLING)}, {"replicas": 600}),
         ({"report": None}, {"replicas": 600}),
-        ({"report": None, "pending": {a_slot(1): "no memory"}}, {"replicas": 30}),
+        (
+            {"report": None, "pending": {a_slot(1): reasons.NoSuitableNode("no memory")}},
+            {"replicas": 30},
+        ),
         ({"report": None, "spec": a_service(replicas=0)}, {}),
         ({"node": DOWN}, {"node-down": 30, "replicas": 30}),
         ({"report": replace(RUNNING, state=AttemptState.PULLING), "nodes": {}}, {"replicas": 30}),

@@ -12,6 +12,7 @@ from dray.clock import SystemClock
 from dray.daemon.log import get_logger
 from dray.model import ClusterRecord, EventLevel
 from dray.scheduler.features.rebalancing.on_scale_hook import OnScaleHook
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.reconcile import ObservedState
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.store.core.codec import decode_as, encode
@@ -63,7 +64,9 @@ async def test_the_scale_hook_gets_a_recommendation_and_its_result_is_an_event(
         Compare(CLUSTER_KEY, CompareField.MOD_REVISION, made.revision),
         store=store,
         mirror=SimpleNamespace(snapshot=snapshot),
-        memory=lambda: LeaderState(ObservedState(), pending_reasons={a_slot(): "no node has room"}),
+        memory=lambda: LeaderState(
+            ObservedState(), pending_reasons={a_slot(): reasons.NoSuitableNode("no node has room")}
+        ),
         clock=clock,
         log=get_logger("test"),
     )

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from dray.model import NodeCondition, ServiceMode, ServiceModeKind, ServiceRevision
+from dray.scheduler.planning import reasons
 from dray.scheduler.planning.rebalance.node_autoscaling import (
     COOLDOWN_S,
     SCALE_DOWN_AFTER_S,
@@ -39,7 +40,10 @@ READY = ObservedState(
 def test_more_nodes_are_recommended_when_tasks_are_pending() -> None:
     """Not at once, and not again before a new machine can have come."""
     snapshot = a_snapshot([a_record(a_service(reservations=reserving(cpus=2)))], {1: []})
-    pending = {a_slot(1): "no node has 2 CPUs", a_slot(2): "no node has 2 CPUs"}
+    pending = {
+        a_slot(1): reasons.NoSuitableNode("no node has 2 CPUs"),
+        a_slot(2): reasons.NoSuitableNode("no node has 2 CPUs"),
+    }
     wishes = NodeRecommender()
     assert wishes.next_recommendation(snapshot, READY, pending, 0.0) is None
     wish = wishes.next_recommendation(snapshot, READY, pending, SCALE_UP_AFTER_S)
@@ -63,8 +67,11 @@ def test_no_more_nodes_are_recommended_if_the_last_did_not_help() -> None:
         a_snapshot([record], {number: [] for number in range(1, nodes + 1)}) for nodes in (1, 2, 3)
     )
     changed = replace(three, services={a_key(): replace(record, revision=ServiceRevision(2))})
-    waits = {a_slot(number): "no node has the label disk=ssd" for number in (1, 2)}
-    waits_less = {a_slot(1): "no node has the label disk=ssd"}
+    waits = {
+        a_slot(number): reasons.NoSuitableNode("no node has the label disk=ssd")
+        for number in (1, 2)
+    }
+    waits_less = {a_slot(1): reasons.NoSuitableNode("no node has the label disk=ssd")}
     wishes = NodeRecommender()
     found = []
     for times, (snapshot, pending) in enumerate(

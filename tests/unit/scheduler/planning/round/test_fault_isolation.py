@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from dray.model import NodeCapacity, NodeCondition, ProjectSpec, ServiceMode, ServiceSpec
+from dray.scheduler.planning.reason_text import describe_all
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, PlanScope, TaskIndex
 from dray.scheduler.planning.round.fault_isolation import (
     RETRY_INTERVAL_S,
@@ -156,7 +157,7 @@ def test_a_failed_project_is_reported_once_and_retried_on_change() -> None:
 
     assert plan(0.0) == (["odd"], True)
     assert plan(1.0) == ([], False)
-    assert "OverflowError" in aside.notes_by_service()["odd/odd"]
+    assert "OverflowError" in describe_all(aside.notes_by_service()["odd/odd"])
     assert aside.problem_messages[0].startswith("project odd keeps running unchanged")
     assert plan(RETRY_INTERVAL_S) == ([], True)
     mended = a_record(a_service("odd"), project="odd", revision=2)

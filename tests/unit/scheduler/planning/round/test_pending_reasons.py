@@ -16,6 +16,7 @@ from dray.model import (
     NodeCondition,
     ServiceRecord,
 )
+from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reconcile import NodeObservation, ObservedState
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.round.events import node_condition_events, pending_reasons_and_events
@@ -57,7 +58,7 @@ def pending_reason(leader: Leader, **by_name: NodeObservation) -> str:
         leader.snapshot, observed, leader.fleet, epoch=EPOCH, now_unix_s=1_000.0, ids=leader.ids
     )
     [reason] = pending_reasons_and_events(planned, {})[0].values()
-    return reason
+    return describe(reason)
 
 
 def refusals_of_first_node(leader: Leader, **by_name: NodeObservation) -> tuple[str, ...]:

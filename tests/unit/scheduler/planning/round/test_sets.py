@@ -12,10 +12,11 @@ from dray.errors import FailedPrecondition
 from dray.model import Availability
 from dray.scheduler.features.projects.core.set_notes import list_set_notes
 from dray.scheduler.features.volumes.core.moves import check_move, describe_moved_member
+from dray.scheduler.planning import reasons
+from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.rebalance import moves
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.replication.drains import list_movable_volumes
-from dray.scheduler.planning.round.stop_gate import is_budget_wait
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.scheduler.store.core.volume_records import VolumeOperation, VolumeReplication
 from dray.views import RebalanceGoal
@@ -148,8 +149,8 @@ def test_an_update_waits_while_a_member_is_down_or_about_to_be(form, cause):
     cluster.apply(form(image="db:2"))
     waits = cluster.run(20)
     assert not cluster.stops
-    assert ("unavailable_max" if cause == "lost" else "node activate") in waits[0]
-    assert is_budget_wait(waits[0])
+    assert ("unavailable_max" if cause == "lost" else "node activate") in describe(waits[0])
+    assert isinstance(waits[0], reasons.BudgetWait)
     cluster.apply(form(image="db:2", **{"x-dray": {"unavailable_max": 2}}))
     cluster.run(30)
     assert (cluster.stops, cluster.down_max) == ([1, 2], 1)
@@ -161,7 +162,7 @@ def test_a_stopped_member_is_down_if_it_has_run(has_run):
     stopped = {"m3": as_services(deploy={"replicas": 0})["m3"]}
     cluster = Cluster(as_services() | ({} if has_run else stopped))
     cluster.apply(as_services(image="db:2") | stopped)
-    assert any("dray start shop/m3" in wait for wait in cluster.run(30)) is has_run
+    assert any("dray start shop/m3" in describe(wait) for wait in cluster.run(30)) is has_run
     assert cluster.stops == ([3] if has_run else [1, 2])
 
 

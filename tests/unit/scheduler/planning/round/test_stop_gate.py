@@ -17,6 +17,7 @@ from dray.model import (
     UpdatePolicy,
     VolumeSpec,
 )
+from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reconcile import (
     DeleteVerdict,
     NodeObservation,
@@ -159,7 +160,7 @@ def test_a_task_runs_until_its_successors_image_is_there(make, is_reported):
     assert cluster.kept() == [1]
     assert "is pulling the image" in planned.plan.notes[-1].message
     cluster.checks[need] = ImageCheck("cannot pull web:2: no space left")
-    assert "no space left" in next(iter(cluster.run().wait_by_slot.values()))
+    assert "no space left" in describe(next(iter(cluster.run().wait_by_slot.values())))
     assert cluster.kept() == [1]
     cluster.checks[need], cluster.unreported = ImageCheck(), set()
     cluster.run()
@@ -264,7 +265,7 @@ def test_an_update_waits_while_another_replica_is_away():
     cluster.unreported = {cluster.first[3]}
     cluster.update(a_service(replicas=3, image="web:2", dray=BUDGET))
     cluster.confirm_images(2)
-    assert cluster.run().wait_by_slot[a_slot(1)].startswith("web.3 must serve first")
+    assert describe(cluster.run().wait_by_slot[a_slot(1)]).startswith("web.3 must serve first")
     assert cluster.kept() == [1, 2, 3]
     cluster.unreported = set()
     cluster.run()

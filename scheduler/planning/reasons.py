@@ -1,0 +1,473 @@
+"""Defines why the planner waits or refuses, as values; `reason_text` turns them into sentences.
+
+Decisions read a reason's type and fields, never its text. Nodes, volumes and members appear under
+the names that users know.
+"""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+from typing import TypeAlias
+
+from dray.model import ServiceKey, SlotKey
+from dray.scheduler.planning.placement.result import RefusalReason
+
+
+class Awaited(enum.Enum):
+    """What a dependency has yet to reach."""
+
+    START = enum.auto()
+    HEALTH = enum.auto()
+    HEALTH_WITHOUT_CHECK = enum.auto()
+    OTHER_REPLICAS = enum.auto()
+    COMPLETION = enum.auto()
+    UPDATE = enum.auto()
+    FAILED_UPDATE = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class DependencyWait:
+    """A start or an update waits for `service`; `via` declares an indirect dependency."""
+
+    service: str
+    awaited: Awaited
+    via: str = ""
+
+
+# ---- waits for another replica or member, which no new node would help
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicasDown:
+    """Other replicas use up the disruption budget."""
+
+    service: str
+    slots: tuple[int, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class PrimaryUnknown:
+    """The role of a member is being checked."""
+
+    set_name: str
+
+
+@dataclass(frozen=True, slots=True)
+class PrimaryGoesLast:
+    """Other members are yet to be replaced."""
+
+    set_name: str
+
+
+@dataclass(frozen=True, slots=True)
+class SurplusMembers:
+    """Members that were scaled away still run."""
+
+    set_name: str
+    members: str
+
+
+@dataclass(frozen=True, slots=True)
+class MemberDrained:
+    """A member is on a drained node, which may reboot."""
+
+    set_name: str
+    member: str
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class MembersChanging:
+    """Other members are being replaced."""
+
+    set_name: str
+    members: str
+
+
+@dataclass(frozen=True, slots=True)
+class MembersUnproven:
+    """Other members serve, but not for long enough."""
+
+    set_name: str
+    members: str
+
+
+@dataclass(frozen=True, slots=True)
+class MembersDown:
+    """Other members are down; a user has stopped the service `stopped`."""
+
+    set_name: str
+    members: str
+    stopped: ServiceKey | None
+    is_presumed: bool
+
+
+BudgetWait: TypeAlias = (
+    ReplicasDown
+    | PrimaryUnknown
+    | PrimaryGoesLast
+    | SurplusMembers
+    | MemberDrained
+    | MembersChanging
+    | MembersUnproven
+    | MembersDown
+)
+
+
+# ---- nodes and their capacity
+
+
+@dataclass(frozen=True, slots=True)
+class NoSuitableNode:
+    """Placement has found no node; without an explanation, `refusals` counts nodes by cause."""
+
+    explanation: str
+    refusals: tuple[tuple[int, RefusalReason], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class MemoryShortage:
+    """A node is out of memory, and its tasks fit nowhere else."""
+
+    node: str
+    missing_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class TooManyReplicas:
+    """More replicas are wanted than the empty cluster could hold."""
+
+    untried: int
+    wanted: int
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverDelay:
+    """A node is down, and the service still waits for its return."""
+
+    node: str
+    due_unix_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class SingletonLease:
+    """An unreachable node may still run a singleton."""
+
+    node: str
+    until_unix_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class DrainOverBudget:
+    """Tasks wait for their turn to leave drained nodes."""
+
+    count: int
+
+
+@dataclass(frozen=True, slots=True)
+class ReplacementStarting:
+    """The replacement of a lost task is starting on a node that it must leave."""
+
+    service: str
+    slot: int
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class HostTieBroken:
+    """A service that is reached through the host runs on another node."""
+
+    service: str
+    medium: str
+    node: str
+
+
+NodeReason: TypeAlias = (
+    NoSuitableNode
+    | MemoryShortage
+    | TooManyReplicas
+    | FailoverDelay
+    | SingletonLease
+    | DrainOverBudget
+    | ReplacementStarting
+    | HostTieBroken
+)
+
+
+# ---- updates and scaling
+
+
+@dataclass(frozen=True, slots=True)
+class ImagePending:
+    """A successor's node has not confirmed its image; without `failure`, it is pulling."""
+
+    node: str
+    failure: str
+
+
+@dataclass(frozen=True, slots=True)
+class ConfirmationPending:
+    """A node with new tasks is late to respond."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class StopFirstRequired:
+    """Old and new tasks must not overlap."""
+
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class OverlapDoesNotFit:
+    """Placement has refused a new task beside the old one."""
+
+    refusal: RefusalReason
+
+
+@dataclass(frozen=True, slots=True)
+class UpdatePaused:
+    """An update has stopped, with the stored message of its rollout."""
+
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class RevisionUnproven:
+    """Tasks of a global service outlast an update that excludes their nodes."""
+
+    count: int
+    revision: int
+
+
+@dataclass(frozen=True, slots=True)
+class SurplusKept:
+    """A scale-down keeps tasks while remaining replicas do not serve."""
+
+    count: int
+
+
+UpdateReason: TypeAlias = (
+    ImagePending
+    | ConfirmationPending
+    | StopFirstRequired
+    | OverlapDoesNotFit
+    | UpdatePaused
+    | RevisionUnproven
+    | SurplusKept
+)
+
+
+# ---- volumes and their writers
+
+
+class Absence(enum.Enum):
+    """Why the data of a volume is out of reach."""
+
+    COPY_REMOVED = enum.auto()
+    NODE_REMOVED = enum.auto()
+    NODE_DOWN = enum.auto()
+    DAEMON_DOWN = enum.auto()
+
+
+@dataclass(frozen=True, slots=True)
+class AbsentVolume:
+    """A volume that is out of reach, and its last node."""
+
+    name: str
+    node: str
+    absence: Absence
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeLost:
+    """A volume's node is down or removed.
+
+    Attributes:
+        holders: The nodes with replicas.
+        problem: The stored reason why none of them takes over.
+        starts_empty_after_s: The grace period, if the service accepts the loss.
+        refusing_service: One that shares the volume, and does not accept it.
+        has_rejoined: A new node of the same name has a copy.
+    """
+
+    service: str
+    volume: AbsentVolume
+    holders: tuple[str, ...]
+    problem: str
+    starts_empty_after_s: float | None
+    refusing_service: str
+    has_backup: bool
+    has_rejoined: bool
+
+
+@dataclass(frozen=True, slots=True)
+class CannotStartEmpty:
+    """No node can replace a lost volume by an empty one; `stale_node` has an old copy."""
+
+    service: str
+    volume: AbsentVolume
+    stale_node: str
+    is_bind_mount: bool
+
+
+@dataclass(frozen=True, slots=True)
+class VolumesNeedRecovery:
+    """Slots have no node because their volumes are lost."""
+
+    losses: tuple[Reason, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeReverting:
+    """A volume is being reverted to a snapshot."""
+
+    volume: str
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeHeld:
+    """An operation keeps the users of a volume stopped."""
+
+    volume: str
+    step: str
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeCannotMove:
+    """A stored problem keeps a pooled volume on a drained node."""
+
+    volume: str
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeBlocksDrain:
+    """A plain volume keeps its service on a drained node."""
+
+    service: str
+    volume: str
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class DataSplit:
+    """The volumes of a task are on different nodes: (volume, node) pairs."""
+
+    locations: tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaDataSplit:
+    """A replica's own data is not on the node with the shared data."""
+
+    slot: int
+    node: str
+    shared_node: str
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkMountMissing:
+    """No other node has mounted the network file system with the data."""
+
+
+@dataclass(frozen=True, slots=True)
+class PredecessorWrites:
+    """A task that hands over a volume or a host path has not exited."""
+
+    writer: SlotKey
+    node: str
+    data: str
+
+
+@dataclass(frozen=True, slots=True)
+class SecondServerRefused:
+    """Autoscaling would start a second database server on the same data."""
+
+    writer: SlotKey
+    data: str
+
+
+DataReason: TypeAlias = (
+    VolumeLost
+    | CannotStartEmpty
+    | VolumesNeedRecovery
+    | VolumeReverting
+    | VolumeHeld
+    | VolumeCannotMove
+    | VolumeBlocksDrain
+    | DataSplit
+    | ReplicaDataSplit
+    | NetworkMountMissing
+    | PredecessorWrites
+    | SecondServerRefused
+)
+
+
+# ---- stored records and whole projects
+
+
+@dataclass(frozen=True, slots=True)
+class RecordUnreadable:
+    """A record of a project is damaged; `is_about_service`: the note is for one service."""
+
+    key: str
+    is_about_service: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class AssignmentUnreadable:
+    """The stored assignment of a node is damaged."""
+
+    node: str
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleInvalid:
+    """This leader cannot evaluate the schedule of a job."""
+
+    error: str
+
+
+@dataclass(frozen=True, slots=True)
+class ProjectFailing:
+    """Rounds fail for the project of a service."""
+
+    failure: str
+
+
+@dataclass(frozen=True, slots=True)
+class VolumesBeingDeleted:
+    """A removed project waits for nodes to delete its volumes."""
+
+    nodes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class VolumesBeingReleased:
+    """A removed project waits for nodes to release its volumes."""
+
+    nodes: tuple[str, ...]
+
+
+ProjectReason: TypeAlias = (
+    RecordUnreadable
+    | AssignmentUnreadable
+    | ScheduleInvalid
+    | ProjectFailing
+    | VolumesBeingDeleted
+    | VolumesBeingReleased
+)
+
+Reason: TypeAlias = (
+    DependencyWait | BudgetWait | NodeReason | UpdateReason | DataReason | ProjectReason
+)
+
+
+def needs_volume_recovery(reason: Reason) -> bool:
+    """Return whether a reason is a lost volume that `dray volume failover` can recover."""
+    if isinstance(reason, CannotStartEmpty):
+        return bool(reason.stale_node)
+    return isinstance(reason, VolumeLost)
