@@ -71,9 +71,9 @@ from dray.scheduler.leader.election.sole_lease import SoleLease
 from dray.scheduler.leader.election.state_file import StateFile
 from dray.scheduler.leader.gc_tuning import unfreeze_all
 from dray.scheduler.leader.leadership import SchedulerLeadership
+from dray.scheduler.leader.node_checks import NodeChecks
 from dray.scheduler.leader.round import SchedulingLoop
 from dray.scheduler.leader.store_maintenance import run_cleanup_loop, run_compaction_loop
-from dray.scheduler.leader.successor_images import SuccessorImages
 from dray.scheduler.metrics import Metrics
 from dray.scheduler.nodes.service import NodeService, SchedulerIdentity
 from dray.scheduler.planning.placement.columns import arrays
@@ -543,7 +543,7 @@ class Server:
         """Return the leader's loops that belong to no feature."""
         environment, term, streams = daemon.app.environment, daemon.term, daemon.streams
         store, mirror, clock, log = parts.store, parts.mirror, self._clock, self._log
-        successor_images = SuccessorImages(environment)
+        node_checks = NodeChecks(environment)
         current: SchedulingLoop | None = None
 
         def on_news(status: RoundStatus | None) -> None:
@@ -571,7 +571,7 @@ class Server:
                 store=parts.store,
                 mirror=parts.mirror,
                 streams=streams,
-                images=successor_images,
+                checker=node_checks,
                 executor=parts.executor,
                 ids=self._ids,
                 rules=self._settings.placement_rules,
@@ -588,7 +588,7 @@ class Server:
         return {
             "nodes": partial(parts.nodes.run, streams),
             "rounds": lambda: rounds().run(),
-            "successor images": successor_images.run,
+            "successor images": node_checks.run,
             # An external etcd outlives this host, and a replacement would wait for the long lease.
             **({"sole lease": sole_lease.run} if environment.has_managed_etcd else {}),
             "grants": partial(grant, store, term.fence, mirror, sole_lease.is_valid),

@@ -42,8 +42,7 @@ from dray.scheduler.planning.reconcile import (
     VolumeRemoval,
     service_display_name,
 )
-from dray.scheduler.planning.reconcile.actions import ImageNeed
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
+from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
 from dray.scheduler.planning.reconcile.project_removal import VOLUME_REMOVAL_RETRY_S, VolumeReleases
 from dray.scheduler.planning.round.dirty_projects import DirtyProjects
 from dray.scheduler.planning.round.events import (
@@ -97,12 +96,12 @@ MIRROR_CATCH_UP_TIMEOUT_S: Final = 2.0  # for the mirror to reach the revision o
 FAILURE_BACKOFF: Final = Backoff(first_s=0.5, max_s=2.0)
 
 
-class ImageChecker(Protocol):
-    """Brings images to nodes for the stop gate; see `successor_images`."""
+class NodeChecker(Protocol):
+    """Asks nodes for what rounds need; see `node_checks`."""
 
-    checks: Mapping[ImageNeed, ImageCheck]
+    checks: Mapping[NodeNeed, NodeCheck]
 
-    def request(self, needs: Set[ImageNeed], services: Set[ServiceKey]) -> None:
+    def request(self, needs: Set[NodeNeed], services: Set[ServiceKey]) -> None:
         """Replace what is needed for the services of a round."""
         ...
 
@@ -147,7 +146,7 @@ class SchedulingLoop:
         store: Store,
         mirror: StoreCache,
         streams: NodeStreams,
-        images: ImageChecker,
+        checker: NodeChecker,
         executor: ThreadPoolExecutor,
         ids: IdFactory,
         leader_name: str,
@@ -162,7 +161,7 @@ class SchedulingLoop:
 
         Args:
             streams: The node streams, which carry reports and assignments.
-            images: Brings the images of successors to their nodes.
+            checker: Brings the images of successors to their nodes.
             executor: One thread for planning.
             leader_name: This scheduler's address, as shown in events.
             on_news: Called with None before each round, and with its status after it.
@@ -172,7 +171,7 @@ class SchedulingLoop:
         """
         self._term = term
         self._store, self._mirror = store, mirror
-        self._streams, self._images = streams, images
+        self._streams, self._checker = streams, checker
         self._executor = executor
         self._id_factory = ids
         self._on_round_status = on_news
@@ -273,7 +272,7 @@ class SchedulingLoop:
             self._wait_for_reports(quiet_s),
             self._mirror.wait_changed(self._last_seen_revision),
             self._clock.sleep(pause_s),
-            self._images.wait_changed(),
+            self._checker.wait_changed(),
         )
         return "+".join(("reports", "store", "time", "images")[index] for index in done)
 
@@ -333,7 +332,7 @@ class SchedulingLoop:
         if self._tasks is not None:
             self._streams.observations.traffic.resolve_revisions(self._tasks.find_task)
         now_unix_s = self._streams.read_clock()
-        observed = replace(self._streams.observations.observed(), image_checks=self._images.checks)
+        observed = replace(self._streams.observations.observed(), node_checks=self._checker.checks)
         is_full = self._clock.monotonic_s() >= self._next_full_round_at_s
         wake_at_unix_s = self._wake_at_unix_s
         is_time = wake_at_unix_s is not None and now_unix_s >= wake_at_unix_s
@@ -367,7 +366,7 @@ class SchedulingLoop:
         loop = asyncio.get_running_loop()
         result = await loop.run_in_executor(self._executor, plan)
         self._round_scope, included, nodes, planned, self._step_batches = result
-        self._images.request(planned.image_needs, self._round_scope.services or frozenset())
+        self._checker.request(planned.node_needs, self._round_scope.services or frozenset())
         for failure in self._failing_projects.record_failures(
             included, planned.plan.failures, snapshot, start_s
         ):

@@ -10,7 +10,7 @@ from dray.images import abbreviate_digests
 from dray.model import PublishMode, PullPolicy, ServiceKey
 from dray.names import NodeId
 from dray.scheduler.features.volumes.term import Term
-from dray.scheduler.leader.successor_images import find_port_conflict, list_start_lookups
+from dray.scheduler.leader.node_checks import find_port_conflict, list_start_lookups
 
 
 async def find_start_obstacle(term: Term, services: Iterable[ServiceKey], node_id: NodeId) -> str:

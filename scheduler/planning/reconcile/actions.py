@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, TypeAlias
 
 from dray.model import (
-    ServiceKey,
     ServiceRecord,
     ServiceRevision,
     SlotKey,
@@ -22,6 +21,7 @@ from dray.names import NodeId, TaskId
 from dray.scheduler.planning.placement.columns.request import ColocationGroup
 from dray.scheduler.planning.reason_text import describe
 from dray.scheduler.planning.reasons import Reason
+from dray.scheduler.planning.reconcile.node_checks import NodeNeed
 from dray.scheduler.store.core.records import (
     CronVerdict,
     JobVerdict,
@@ -266,7 +266,7 @@ class Plan:
         failures: Projects that could not be planned.
         projects_with_wakeup: The projects that requested a wake-up time; an empty name means all
             planned ones.
-        image_needs: The responses of nodes that rollouts wait for.
+        node_needs: The responses of nodes that rollouts wait for.
     """
 
     base_revision: StoreRevision
@@ -277,7 +277,7 @@ class Plan:
     wake_at_unix_s: float | None = None
     failures: tuple[PlanningFailure, ...] = ()
     projects_with_wakeup: frozenset[str] = frozenset()
-    image_needs: frozenset[ImageNeed] = frozenset()
+    node_needs: frozenset[NodeNeed] = frozenset()
 
     def log_fields(self) -> dict[str, int]:
         """Return the size of the plan, for the round's log line."""
@@ -286,18 +286,3 @@ class Plan:
             "planned": len(self.actions),
             "verdicts": len(self.verdicts),
         }
-
-
-class ImageNeed(NamedTuple):
-    """The image of a revision, on the node that is about to get one of its tasks.
-
-    With `after_unix_s` the node has such a task, and only its response after that time matters: it
-    shows that the daemon and the engine would have reported an earlier exit. With `role_of`, the
-    node runs the revision's `x-dray.set.primary` in the task with that id instead.
-    """
-
-    service: ServiceKey
-    revision: ServiceRevision
-    node_id: NodeId
-    after_unix_s: float = 0.0
-    role_of: str = ""

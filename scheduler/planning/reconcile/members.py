@@ -12,12 +12,11 @@ from dray.cluster.crash_loops import is_looping
 from dray.model import Availability, Health, ServiceKey, SlotKey
 from dray.names import NodeId
 from dray.scheduler.planning.placement.eligibility import may_be_eligible
-from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.planning.reconcile.data.copies import volume_display_name
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, list_member_pins
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
+from dray.scheduler.planning.reconcile.node_checks import RoleCheck, RoleNeed
 from dray.scheduler.planning.rollout import ACTIVE_ROLLOUT_STATES, target_revision
 from dray.scheduler.store.core.records import VolumePin
 from dray.views import RolloutState
@@ -80,18 +79,19 @@ def _find_unproven_slots(context: PlanningContext, key: ServiceKey) -> Collectio
     return ()
 
 
-def check_role(context: PlanningContext, item: AssignedTask) -> ImageCheck | None:
+def check_role(context: PlanningContext, item: AssignedTask) -> RoleCheck | None:
     """Request the result of a member's `primary` command; None: it is not known yet."""
-    key, checks = item.task.slot.service_key, context.observed.image_checks
+    key, checks = item.task.slot.service_key, context.observed.node_checks
     record = context.snapshot.services[key]
     options = record.spec.dray.member_set
     if checks is None or not (
         options and options.primary_command and context.is_task_serving(item)
     ):
-        return ImageCheck()
-    need = ImageNeed(key, record.revision, item.node_id, role_of=item.task.task_id)
-    context.image_needs.add(need)
-    return checks.get(need)
+        return RoleCheck()
+    need = RoleNeed(key, record.revision, item.node_id, item.task.task_id)
+    context.node_needs.add(need)
+    check = checks.get(need)
+    return check if isinstance(check, RoleCheck) else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -132,7 +132,7 @@ def reconcile(
         context.wake_at_unix_s,
         tuple(removed.failures),
         frozenset(context.projects_with_wakeup),
-        frozenset(context.image_needs),
+        frozenset(context.node_needs),
     )
 
 

@@ -28,11 +28,16 @@ from dray.model import (
     has_data,
 )
 from dray.scheduler.planning import reasons
-from dray.scheduler.planning.reconcile.actions import ImageNeed, StatusNote
+from dray.scheduler.planning.reconcile.actions import StatusNote
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import check_role
+from dray.scheduler.planning.reconcile.node_checks import (
+    ImageCheck,
+    ResponseCheck,
+    ResponseNeed,
+)
 from dray.scheduler.planning.reconcile.slots import must_leave_node
 from dray.scheduler.planning.rollout import (
     ACTIVE_ROLLOUT_STATES,
@@ -87,8 +92,12 @@ def rollout_status_by_slot(
     is_paused = stored is not None and stored.state is RolloutState.PAUSED
     if is_member and not (is_paused and stored and stored.to_revision == target):
         views = {n: _with_role(context, view, held.get(n, [])) for n, view in views.items()}
-    for need, check in (context.observed.image_checks or {}).items():
-        if check.is_final and (need.service, need.revision) == (key, target):
+    for need, check in (context.observed.node_checks or {}).items():
+        if (
+            isinstance(check, ImageCheck)
+            and check.is_final
+            and (need.service, need.revision) == (key, target)
+        ):
             return _fail_waiting_slots(views, f"{context.node_name(need.node_id)} {check.failure}")
     return views
 
@@ -121,7 +130,7 @@ def confirm_reports(
     A stalled node reports no exit, so its silence does not show that a task has survived. A late
     response adds to `notes`.
     """
-    checks, held = context.observed.image_checks, context.assigned_tasks.get(key, {})
+    checks, held = context.observed.node_checks, context.assigned_tasks.get(key, {})
     if checks is None:
         return True
     silent = []
@@ -130,11 +139,11 @@ def confirm_reports(
         if context.is_down(node_id) or not context.is_registered(node_id):
             continue
         need, node = (
-            ImageNeed(key, target, node_id, after_unix_s),
+            ResponseNeed(key, target, node_id, after_unix_s),
             context.node_observation(node_id),
         )
-        context.image_needs.add(need)
-        if need not in checks or checks[need].failure or node is None or node.is_catching_up:
+        context.node_needs.add(need)
+        if checks.get(need) is not ResponseCheck.RESPONDED or node is None or node.is_catching_up:
             silent.append(context.node_name(node_id))
     if silent and context.now_unix_s < after_unix_s + LATE_RESPONSE_S:
         context.request_wakeup_at(after_unix_s + LATE_RESPONSE_S)

@@ -33,12 +33,12 @@ from dray.model import (
 )
 from dray.names import NodeId, TaskId
 from dray.scheduler.planning.reconcile import ObservedState, PlanScope, TaskIndex
-from dray.scheduler.planning.reconcile.actions import ImageNeed
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck, is_attempt_ready
+from dray.scheduler.planning.reconcile.inputs.observed import is_attempt_ready
 from dray.scheduler.planning.reconcile.inputs.planning_context import (
     list_blocking_faults,
     moving_slots,
 )
+from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
 from dray.scheduler.planning.round.reconnection import ReconnectionHold
 from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.utils.sharded_map import changed_keys
@@ -80,7 +80,7 @@ class DirtyProjects:
         self._full_pass_projects: dict[str, None] = {}
         self._projects_with_pending_tasks: set[str] = set()
         self._projects_with_wakeup: set[str] = set()
-        self._last_image_checks: Mapping[ImageNeed, ImageCheck] = {}
+        self._last_node_checks: Mapping[NodeNeed, NodeCheck] = {}
         self._clock_jump_count = 0
         self.hold: ReconnectionHold | None = None  # from the first round on
 
@@ -139,8 +139,8 @@ class DirtyProjects:
             everywhere = confirmed if len(routine) == len(nodes) else reported
             everywhere |= _projects_with_global_services(snapshot)
         _enqueue(self._changed_projects, reported | hold.select_due(confirmed, now_s))
-        checks, self._last_image_checks = self._last_image_checks, observed.image_checks or {}
-        checked = checks.items() ^ self._last_image_checks.items()
+        checks, self._last_node_checks = self._last_node_checks, observed.node_checks or {}
+        checked = checks.items() ^ self._last_node_checks.items()
         _enqueue(self._changed_projects, {need.service.project for need, _ in checked})
         if nodes or touched:
             _enqueue(self._changed_projects, self._projects_with_pending_tasks)

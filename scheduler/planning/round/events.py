@@ -31,6 +31,7 @@ from dray.scheduler.planning.reconcile import (
 )
 from dray.scheduler.planning.reconcile.inputs.observed import ConditionChange
 from dray.scheduler.planning.reconcile.inputs.planning_context import describe_reason, is_relief
+from dray.scheduler.planning.reconcile.node_checks import RoleCheck, RoleNeed
 from dray.scheduler.planning.round.anonymous_volumes import anonymous_volume_nodes
 from dray.scheduler.planning.round.plan import RoundPlan
 from dray.scheduler.planning.round.steps import AddTaskEdit, AssignmentStep, RemoveTaskEdit
@@ -117,8 +118,12 @@ def task_action_events(
     """Yield the events of steps that were carried out."""
     snapshot = round_plan.snapshot
     homes = anonymous_volume_nodes(snapshot, round_plan.observed, round_plan.plan)
-    checks = round_plan.observed.image_checks or {}
-    role_failures = {need.role_of: check.failure for need, check in checks.items()}
+    checks = round_plan.observed.node_checks or {}
+    role_failures = {
+        need.task_id: check.failure
+        for need, check in checks.items()
+        if isinstance(need, RoleNeed) and isinstance(check, RoleCheck)
+    }
     for step in done:
         yield from _list_hook_failures(round_plan, step)
         added = next((edit.node_id for edit in step.edits if isinstance(edit, AddTaskEdit)), None)

@@ -162,7 +162,7 @@ class _BisectingPlanner:
                 *(part.deferred_projects for part in self.partial_plans)
             ),
             {slot: wait for part in self.partial_plans for slot, wait in part.wait_by_slot.items()},
-            frozenset(need for part in self.partial_plans for need in part.image_needs),
+            frozenset(need for part in self.partial_plans for need in part.node_needs),
         )
 
 

@@ -29,10 +29,10 @@ from dray.scheduler.planning.reconcile import (
     reconcile,
     service_display_name,
 )
-from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.planning.reconcile.budget import find_eviction_allowance
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
+from dray.scheduler.planning.reconcile.node_checks import ImageCheck, NodeNeed
 from dray.scheduler.planning.round.anonymous_volumes import (
     anonymous_volume_nodes,
     place_near_anonymous_volumes,
@@ -59,7 +59,7 @@ class RoundPlan:
         pending_slots: Slots that need a node and got none in this round.
         deferred_projects: Projects with steps that are left to the next round.
         wait_by_slot: What the stop gate makes slots wait for, other than a node.
-        image_needs: The images that it waits for.
+        node_needs: What the round needs nodes to confirm.
     """
 
     snapshot: Snapshot
@@ -70,7 +70,7 @@ class RoundPlan:
     pending_slots: tuple[SlotKey, ...] = ()
     deferred_projects: frozenset[str] = frozenset()
     wait_by_slot: Mapping[SlotKey, Reason] = field(default_factory=dict)
-    image_needs: frozenset[ImageNeed] = frozenset()
+    node_needs: frozenset[NodeNeed] = frozenset()
 
     @property
     def unplaced_count(self) -> int:
@@ -138,7 +138,7 @@ def plan_round(
     begun = {step.action.task_id for step in steps} if wanted else set()
     waiting = tuple(action.slot for action in wanted if action.task_id not in begun)
     waiting += tuple(slot for group in gate.unplaced for slot in group.slots)
-    needs = plan.image_needs | gate.image_needs
+    needs = plan.node_needs | gate.node_needs
     return RoundPlan(
         snapshot, observed, plan, placement, tuple(steps), waiting, left, gate.wait_by_slot, needs
     )
@@ -182,8 +182,8 @@ def _with_vacated_nodes(
     if not vacated:
         return groups
     prepared: defaultdict[ServiceKey, set[NodeId]] = defaultdict(set)
-    for need, check in (observed.image_checks or {}).items():
-        if not (check.failure or need.after_unix_s or need.role_of):
+    for need, check in (observed.node_checks or {}).items():
+        if isinstance(check, ImageCheck) and not check.failure:
             prepared[need.service].add(need.node_id)
     result = []
     for group in groups:

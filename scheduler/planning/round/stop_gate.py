@@ -51,7 +51,6 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     StopTask,
 )
-from dray.scheduler.planning.reconcile.actions import ImageNeed
 from dray.scheduler.planning.reconcile.budget import (
     Disruption,
     DisruptionBudget,
@@ -60,6 +59,7 @@ from dray.scheduler.planning.reconcile.budget import (
 )
 from dray.scheduler.planning.reconcile.data.member_sets import MemberSet, find_set, list_member_pins
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
+from dray.scheduler.planning.reconcile.node_checks import ImageCheck, ImageNeed, NodeNeed
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder, build_task_groups
 from dray.scheduler.planning.round.set_budget import SetBudget
@@ -126,14 +126,14 @@ class GateDecision:
         evictions: The stops of displaced tasks that may be carried out.
         unplaced: The slots whose successors would have no node.
         wait_by_slot: What other slots wait for.
-        image_needs: The images that they wait for.
+        node_needs: The images and roles that they wait for.
     """
 
     actions: tuple[Action, ...] = ()
     evictions: tuple[StopTask, ...] = ()
     unplaced: tuple[UnplacedSlots, ...] = ()
     wait_by_slot: dict[SlotKey, Reason] = field(default_factory=dict)
-    image_needs: set[ImageNeed] = field(default_factory=set)
+    node_needs: set[NodeNeed] = field(default_factory=set)
 
 
 class StopGate:
@@ -167,7 +167,7 @@ class StopGate:
         if held_members := self._hold_members(stops, held):
             held |= held_members
             held |= self._hold_for_successors(gaps, held)  # those members free no capacity
-        self._decision.image_needs |= self._context.image_needs
+        self._decision.node_needs |= self._context.node_needs
         self._decision.actions = tuple(
             action
             for action in actions
@@ -283,13 +283,14 @@ class StopGate:
 
     def _has_image(self, slot: SlotKey, revision: ServiceRevision, node_id: NodeId) -> bool:
         """Return whether a node has confirmed an image; if not, request it."""
-        if self._observed.image_checks is None:
+        if self._observed.node_checks is None:
             return True
         need = ImageNeed(slot.service_key, revision, node_id)
-        check = self._observed.image_checks.get(need)
+        check = self._observed.node_checks.get(need)
+        assert check is None or isinstance(check, ImageCheck), need
         if check is not None and not check.failure:
             return True
-        self._decision.image_needs.add(need)
+        self._decision.node_needs.add(need)
         node = self._snapshot.nodes.get(node_id)
         self._decision.wait_by_slot[slot] = reasons.ImagePending(
             node.name if node else node_id, check.failure if check else ""

@@ -11,8 +11,7 @@ from dray.cli.dashboard.apply_changes import apply_change
 from dray.cli.dashboard.core.changes import RevertService
 from dray.model import Availability, Health
 from dray.scheduler.planning.reason_text import describe
-from dray.scheduler.planning.reconcile.actions import ImageNeed
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
+from dray.scheduler.planning.reconcile.node_checks import ImageCheck, ImageNeed
 from dray.scheduler.planning.round.events import pending_reasons_and_events, task_action_events
 from dray.scheduler.planning.round.node_columns import ClusterViewBuilder
 from dray.scheduler.planning.round.plan import plan_round
@@ -65,13 +64,13 @@ DOORS = {
 
 def lack_image(snapshot, observed):
     """Let the node still pull."""
-    return snapshot, replace(observed, image_checks={})
+    return snapshot, replace(observed, node_checks={})
 
 
 def lack_port(snapshot, observed):
     """Let another program hold a port; waiting cannot help, so the update is rolled back."""
     refusal = ImageCheck("cannot publish: port 80 is in use", is_final=True)
-    return snapshot, replace(observed, image_checks=dict.fromkeys(observed.image_checks, refusal))
+    return snapshot, replace(observed, node_checks=dict.fromkeys(observed.node_checks, refusal))
 
 
 def lack_node(snapshot, observed):
@@ -131,7 +130,7 @@ async def test_each_stop_gate_condition_holds_for_each_client(door, remote, tmp_
         await made.write()
         assert rig.images == {"web": "app:2"}
         has_image = {ImageNeed(WEB, 3, node_id(1)): ImageCheck()}
-        state = rig.snapshot, replace(made.observed, image_checks=has_image)
+        state = rig.snapshot, replace(made.observed, node_checks=has_image)
     for change, wait, events in CONDITIONS:
         reason, messages = plan(*change(*state))
         assert (wait in reason, bool(reason), messages) == (True, bool(wait), events), reason

@@ -104,7 +104,7 @@ async def main(endpoint: HostPort, folder: Path, ttl_s: int, *, has_fence: bool)
             store=store,
             mirror=mirror,
             streams=streams,
-            images=PresentImages(),
+            checker=PresentImages(),
             executor=ThreadPoolExecutor(1),
             ids=IDS,
             leader_name="stopped",

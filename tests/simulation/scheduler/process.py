@@ -192,7 +192,7 @@ class SimScheduler:
                 store=rounds_store,
                 mirror=mirror,
                 streams=streams,
-                images=PresentImages(),
+                checker=PresentImages(),
                 executor=InlineExecutor(1),
                 ids=self.ids,
                 leader_name=self.name,

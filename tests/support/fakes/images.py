@@ -2,7 +2,24 @@
 
 import asyncio
 
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
+from dray.scheduler.planning.reconcile.node_checks import (
+    ImageCheck,
+    ImageNeed,
+    ResponseCheck,
+    ResponseNeed,
+    RoleCheck,
+    RoleNeed,
+)
+
+
+def confirm_all(needs):
+    """Return the results of nodes that respond, have every image, and run no primary."""
+    results = {
+        ImageNeed: ImageCheck(),
+        ResponseNeed: ResponseCheck.RESPONDED,
+        RoleNeed: RoleCheck(),
+    }
+    return {need: results[type(need)] for need in sorted(needs, key=repr)}
 
 
 class PresentImages:
@@ -15,7 +32,7 @@ class PresentImages:
     def request(self, needs, _services):
         """Confirm the images."""
         if needs:
-            self.checks = {**self.checks, **dict.fromkeys(sorted(needs), ImageCheck())}
+            self.checks = {**self.checks, **confirm_all(needs)}
             self._changed.set()
 
     async def wait_changed(self):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 from dray.cluster.node_messages import KeptVolumeReport, LoadedRoutes
 from dray.cluster.port_reports import ServicePorts
@@ -25,7 +24,7 @@ from dray.model import (
     TaskUsage,
 )
 from dray.names import NodeId, TaskId
-from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.node_checks import NodeCheck, NodeNeed
 from dray.views import SecondServer
 
 _CONNECTED_CONDITIONS = frozenset({NodeCondition.READY, NodeCondition.ISOLATED})
@@ -106,17 +105,6 @@ class NodeObservation:
     adopted_volumes: Mapping[str, bool] = field(default_factory=dict)
 
 
-class ImageCheck(NamedTuple):
-    """Why a node cannot get an image (empty: it can), and whether waiting cannot help.
-
-    `is_primary` is the result for `ImageNeed.role_of`.
-    """
-
-    failure: str = ""
-    is_final: bool = False
-    is_primary: bool = False
-
-
 @dataclass(frozen=True, slots=True)
 class ObservedState:
     """The reports of all nodes.
@@ -130,7 +118,7 @@ class ObservedState:
         clock_jump_count: How often the leader's wall clock was set in this term.
         is_clock_set_back: Whether the last of these steps went back.
         usage: The last measurements of each task. A change of them starts no round.
-        image_checks: What nodes have confirmed of images. None, in a preview: none is waited for.
+        node_checks: What nodes have responded to needs. None, in a preview: none is waited for.
     """
 
     nodes: Mapping[NodeId, NodeObservation] = field(default_factory=dict)
@@ -141,7 +129,7 @@ class ObservedState:
     clock_jump_count: int = 0
     is_clock_set_back: bool = False
     usage: Mapping[TaskId, TaskUsage] = field(default_factory=dict)
-    image_checks: Mapping[ImageNeed, ImageCheck] | None = None
+    node_checks: Mapping[NodeNeed, NodeCheck] | None = None
 
     def is_task_broken(self, task_id: TaskId) -> bool:
         """Return whether a task's last report says that it does not serve; False if unknown."""

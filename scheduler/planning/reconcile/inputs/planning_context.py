@@ -29,7 +29,7 @@ from dray.model import (
     SlotKey,
 )
 from dray.names import IdFactory, NodeId, TaskId
-from dray.scheduler.planning.reconcile.actions import ActionReason, ImageNeed
+from dray.scheduler.planning.reconcile.actions import ActionReason
 from dray.scheduler.planning.reconcile.damage import find_corrupt_records, has_corrupt_assignment
 from dray.scheduler.planning.reconcile.inputs.observed import (
     NetworkFileSystems,
@@ -37,6 +37,7 @@ from dray.scheduler.planning.reconcile.inputs.observed import (
     ObservedState,
 )
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask, TaskIndex
+from dray.scheduler.planning.reconcile.node_checks import NodeNeed
 from dray.scheduler.store.core.records import MovesRecord
 from dray.scheduler.store.core.snapshot import Snapshot
 
@@ -81,7 +82,7 @@ class PlanningContext:
         self.wake_at_unix_s: float | None = None
         self.current_project = ""  # the one being planned; empty: none
         self.projects_with_wakeup: set[str] = set()
-        self.image_needs: set[ImageNeed] = set()
+        self.node_needs: set[NodeNeed] = set()
         self.assigned_tasks = TaskIndex(snapshot) if held is None else held
         self.corrupt_records = find_corrupt_records(snapshot)
         self.network_file_systems = NetworkFileSystems(observed)

@@ -747,7 +747,7 @@ async def test_a_paused_container_is_stopped_like_any_other(rig: FakeRig) -> Non
         assert container.seen().state is ContainerState.EXITED
 
 
-async def test_a_restart_with_a_local_image_needs_no_leader_or_registry(rig: FakeRig) -> None:
+async def test_a_restart_with_a_local_node_needs_no_leader_or_registry(rig: FakeRig) -> None:
     """Neither its registry nor who knows its credentials is asked."""
     login = ContentRef(ContentKind.REGISTRY_AUTH, registry_of(IMAGE), "", b"", 1)
     parts = ProjectParts("shop", contents=(login,))

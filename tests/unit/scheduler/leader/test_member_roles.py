@@ -8,7 +8,7 @@ import pytest
 from dray.errors import Unavailable
 from dray.model import ServiceExtensions, SetOptions
 from dray.scheduler.leader.member_roles import query_role
-from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.node_checks import RoleNeed
 from dray.views import ExecOutput
 from tests.contract.client.rig import FakeRelay
 from tests.support.builders import a_key, a_record, a_service, node_id, task_id
@@ -30,6 +30,6 @@ async def test_only_success_means_primary(output, is_primary, has_failed):
         open=lambda _, request: contextlib.nullcontext(FakeRelay(output, request))
     )
     extensions = ServiceExtensions(member_set=SetOptions(primary_command=("is-primary",)))
-    need = ImageNeed(a_key(), 1, node_id(1), role_of=task_id(1))
+    need = RoleNeed(a_key(), 1, node_id(1), task_id(1))
     role = await query_role(relays, a_record(a_service(dray=extensions)), need)
     assert (role.is_primary, bool(role.failure)) == (is_primary, has_failed)

@@ -179,7 +179,7 @@ async def leading(executor: ThreadPoolExecutor, *stored: Operation) -> AsyncIter
         store=world.store,
         mirror=world.mirror,
         streams=streams,
-        images=PresentImages(),
+        checker=PresentImages(),
         executor=executor,
         ids=RandomIds(random.Random(2).getrandbits),
         leader_name="127.0.0.1:7400",

@@ -11,15 +11,16 @@ from dray.scheduler.planning.reconcile import (
     StoreVerdict,
 )
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
 from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningContext
 from dray.scheduler.planning.reconcile.members import describe_shared_nodes
+from dray.scheduler.planning.reconcile.node_checks import RoleCheck, RoleNeed
 from dray.scheduler.planning.round.events import task_action_events
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.records import JobVerdict, ProjectRecord, RolloutVerdict
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.support.builders import EPOCH, a_record, node_id
+from tests.support.fakes.images import confirm_all
 from tests.unit.dray.compose.project.loading import loaded
 from tests.unit.scheduler.planning.round.leader import ROOM, Leader, stored
 
@@ -104,7 +105,7 @@ class Cluster(Leader):
             for node, info in self.infos.items()
         }
         attempts = {task.task_id: self.report(task) for task in self.tasks()}
-        return ObservedState(nodes, attempts, image_checks=self.checks)
+        return ObservedState(nodes, attempts, node_checks=self.checks)
 
     def run(self, seconds=70):
         """Plan and store rounds; return what slots wait for in the last."""
@@ -123,14 +124,11 @@ class Cluster(Leader):
                 ids=self.ids,
             )
             primaries = {task.task_id for task in tasks if number_of(task) == self.primary}
-            self.checks |= {
-                need: ImageCheck(
-                    need.role_of and self.role_failure, is_primary=need.role_of in primaries
-                )
-                for need in planned.image_needs
-                if not need.role_of
-                or need.role_of in primaries
-                or self.now_s % 5 == 0  # others are slower
+            roles = {need for need in planned.node_needs if isinstance(need, RoleNeed)}
+            self.checks |= confirm_all(planned.node_needs - roles) | {
+                need: RoleCheck(need.task_id in primaries, self.role_failure)
+                for need in roles
+                if need.task_id in primaries or self.now_s % 5 == 0  # others are slower
             }
             self.events += [event.message for event in task_action_events(planned, planned.steps)]
             self.store(planned)

@@ -24,8 +24,7 @@ from dray.scheduler.planning.reconcile import (
     ObservedState,
     StoreVerdict,
 )
-from dray.scheduler.planning.reconcile.actions import ImageNeed
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
+from dray.scheduler.planning.reconcile.node_checks import ImageCheck, ImageNeed
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
@@ -42,6 +41,7 @@ from tests.support.builders import (
     node_id,
     reserving,
 )
+from tests.support.fakes.images import confirm_all
 from tests.unit.scheduler.planning.round.leader import ROOM, Leader, asking, stored
 
 ROUNDS = 20
@@ -74,7 +74,7 @@ class Cluster(Leader):
             }
             known = (task for task in self.tasks() if task.task_id not in self.unreported)
             attempts = {task.task_id: self.report(task) for task in known}
-            observed = ObservedState(nodes, attempts, image_checks=self.checks)
+            observed = ObservedState(nodes, attempts, node_checks=self.checks)
             planned = plan_round(
                 self.snapshot,
                 observed,
@@ -84,7 +84,7 @@ class Cluster(Leader):
                 ids=self.ids,
             )
             if not self.is_stalled:
-                self.checks |= dict.fromkeys(planned.plan.image_needs, ImageCheck())
+                self.checks |= confirm_all(planned.plan.node_needs)
             assignments, rollouts = dict(self.snapshot.assignments), dict(self.snapshot.rollouts)
             for batch in step_batches(self.snapshot, planned.steps, EPOCH):
                 assignments |= {item.node_id: stored(item) for item in batch.assignments}
@@ -156,7 +156,7 @@ def test_a_task_runs_until_its_successors_image_is_there(make, is_reported):
     cluster = make()
     cluster.unreported = set() if is_reported else set(cluster.first.values())
     planned = cluster.run()
-    [need] = planned.image_needs
+    [need] = planned.node_needs
     assert cluster.kept() == [1]
     assert "is pulling the image" in planned.plan.notes[-1].message
     cluster.checks[need] = ImageCheck("cannot pull web:2: no space left")
@@ -181,9 +181,9 @@ def test_an_unchanged_image_is_not_waited_for():
 def test_an_image_that_does_not_exist_rolls_the_update_back():
     """Waiting cannot help, and the old task never stops."""
     cluster = update()
-    [need] = cluster.run().image_needs
+    [need] = cluster.run().node_needs
     cluster.checks[need] = ImageCheck("cannot pull web:2: not found", is_final=True)
-    assert not cluster.run().image_needs
+    assert not cluster.run().node_needs
     rollout = cluster.snapshot.rollouts[a_key()]
     assert (rollout.state, cluster.kept()) == (RolloutState.ROLLED_BACK, [1])
     assert "cannot pull web:2: not found" in rollout.message

@@ -1,4 +1,4 @@
-"""Brings successors' images to their nodes and checks their ports, for the stop gate."""
+"""Asks nodes for what rounds need: successors' images and ports, responses, and members' roles."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Mapping, Set
 from dataclasses import replace
-from typing import Final
+from typing import Final, assert_never
 
 from dray.cluster.node_messages import OpenRelay, ProjectImageRequest
 from dray.cluster.port_reports import PortQuery
@@ -34,8 +34,16 @@ from dray.scheduler.leader.member_roles import query_role
 from dray.scheduler.nodes.copies import create_copier
 from dray.scheduler.nodes.core.image_sources import list_image_sources
 from dray.scheduler.nodes.images import ImagePuller, copy_service_image
-from dray.scheduler.planning.reconcile.actions import ImageNeed
-from dray.scheduler.planning.reconcile.inputs.observed import ImageCheck
+from dray.scheduler.planning.reconcile.node_checks import (
+    ImageCheck,
+    ImageNeed,
+    NodeCheck,
+    NodeNeed,
+    ResponseCheck,
+    ResponseNeed,
+    RoleCheck,
+    RoleNeed,
+)
 from dray.scheduler.planning.replication.groups import ServiceImage
 from dray.scheduler.state.core.interfaces import RelayBroker
 from dray.scheduler.state.environment import SchedulerEnvironment
@@ -49,11 +57,12 @@ ROLE_RETRY_S: Final = 60.0  # a command that hangs stays in its container
 CONCURRENT_PULLS_MAX: Final = 4  # of one project, so that a slow registry delays no other
 CONCURRENT_QUERIES_MAX: Final = 16  # of one project: checks that only need a response
 _FULL_DISK_KEYS: Final = frozenset({"image", DISK_FULL_KEY})  # other limits have the same code
+_REMOVED: Final = "is not asked for a removed revision"
 
 QUERY_TIMEOUT_S: Final = 10.0
 
 
-class SuccessorImages:
+class NodeChecks:
     """The checks that run, and their recent results.
 
     Attributes:
@@ -62,18 +71,18 @@ class SuccessorImages:
 
     def __init__(self, environment: SchedulerEnvironment) -> None:
         """Start without results: a new leader asks again."""
-        self.checks: Mapping[ImageNeed, ImageCheck] = {}
+        self.checks: Mapping[NodeNeed, NodeCheck] = {}
         self._environment = environment
         logins = ProjectContentStore(environment).read_credentials
         self._puller = ImagePuller(environment.relays, logins)
         self._copier = create_copier(environment)
-        self._needs: dict[ImageNeed, None] = {}  # oldest first
-        self._running: dict[ImageNeed, asyncio.Task[None]] = {}
-        self._pulling: set[ImageNeed] = set()
+        self._needs: dict[NodeNeed, None] = {}  # oldest first
+        self._running: dict[NodeNeed, asyncio.Task[None]] = {}
+        self._pulling: set[NodeNeed] = set()
         self._needs_changed = asyncio.Event()
         self._checks_changed = asyncio.Event()
 
-    def request(self, needs: Set[ImageNeed], services: Set[ServiceKey]) -> None:
+    def request(self, needs: Set[NodeNeed], services: Set[ServiceKey]) -> None:
         """Replace what is needed for the services of a round."""
         existing = self._environment.mirror.snapshot.services
         kept = (
@@ -81,7 +90,7 @@ class SuccessorImages:
             for need in self._needs
             if need in needs or (need.service not in services and need.service in existing)
         )
-        updated = dict.fromkeys((*kept, *sorted(needs)))
+        updated = dict.fromkeys((*kept, *sorted(needs, key=lambda need: need[:3])))
         if updated != self._needs:
             self._needs = updated
             self._needs_changed.set()
@@ -102,7 +111,8 @@ class SuccessorImages:
                         self._running[need].cancel()
                 busy = Counter(map(_get_queue, self._pulling))
                 for need in self._needs:
-                    limit = CONCURRENT_QUERIES_MAX if need.after_unix_s else CONCURRENT_PULLS_MAX
+                    is_query = isinstance(need, ResponseNeed)
+                    limit = CONCURRENT_QUERIES_MAX if is_query else CONCURRENT_PULLS_MAX
                     if busy[_get_queue(need)] < limit and need not in self._running:
                         busy[_get_queue(need)] += 1
                         self._pulling.add(need)
@@ -110,7 +120,7 @@ class SuccessorImages:
                         task.add_done_callback(lambda _, need=need: self._forget(need))  # type: ignore[misc]
                 await self._needs_changed.wait()
 
-    async def _keep_check(self, need: ImageNeed) -> None:
+    async def _keep_check(self, need: NodeNeed) -> None:
         """Publish a result for its lifetime; a failure or a role stays while it is renewed."""
         while True:
             check = await self._check(need)
@@ -118,41 +128,57 @@ class SuccessorImages:
             self._needs_changed.set()
             self.checks = {**self.checks, need: check}
             self._checks_changed.set()
-            await self._environment.clock.sleep(_choose_ttl_s(need, check))
+            await self._environment.clock.sleep(_choose_ttl_s(check))
             # A response stays true. An update needs those of all its nodes at once, however long
             # it takes to collect them.
-            while need.after_unix_s and not check.failure and need in self._needs:
+            while check is ResponseCheck.RESPONDED and need in self._needs:
                 await self._environment.clock.sleep(CHECK_TTL_S)
-            if not (check.failure or need.role_of) or need not in self._needs:
+            if check == ImageCheck() or need not in self._needs:
                 return
             self._pulling.add(need)
 
-    def _forget(self, need: ImageNeed) -> None:
+    def _forget(self, need: NodeNeed) -> None:
         del self._running[need]
         self._pulling.discard(need)
         self._needs_changed.set()
         self.checks = {other: check for other, check in self.checks.items() if other != need}
         self._checks_changed.set()
 
-    async def _check(self, need: ImageNeed) -> ImageCheck:
-        """Look for the image where a task would: on its node, in the registry, on other nodes."""
+    async def _check(self, need: NodeNeed) -> NodeCheck:
         record = self._environment.mirror.snapshot.service_revision(need.service, need.revision)
-        if record is None:
-            return ImageCheck("" if need.after_unix_s else "is not asked for a removed revision")
-        if need.role_of:
-            return await query_role(self._environment.relays, record, need)
-        if not need.after_unix_s:
-            relays, snapshot = self._environment.relays, self._environment.mirror.snapshot
-            if conflict := await find_port_conflict(relays, snapshot, record, need.node_id):
-                return ImageCheck(f"cannot publish: {conflict}", is_final=True)
+        match need:
+            case ImageNeed():
+                return await self._check_image(need, record) if record else ImageCheck(_REMOVED)
+            case RoleNeed():
+                if record is None:
+                    return RoleCheck(failure=_REMOVED)
+                return await query_role(self._environment.relays, record, need)
+            case ResponseNeed():
+                if record is None or await self._is_responding(need.node_id, record):
+                    return ResponseCheck.RESPONDED
+                return ResponseCheck.SILENT
+            case _:
+                assert_never(need)
+
+    async def _is_responding(self, node_id: NodeId, record: ServiceRecord) -> bool:
+        """Return whether a node's daemon and engine respond; an image look-up involves both."""
+        try:
+            await self._puller.find_image(node_id, list_start_lookups(record))
+        except DrayError as error:
+            return error.code is ErrorCode.UNIMPLEMENTED  # a node of an older release
+        return True
+
+    async def _check_image(self, need: ImageNeed, record: ServiceRecord) -> ImageCheck:
+        """Look for the image where a task would: on its node, in the registry, on other nodes."""
+        relays, snapshot = self._environment.relays, self._environment.mirror.snapshot
+        if conflict := await find_port_conflict(relays, snapshot, record, need.node_id):
+            return ImageCheck(f"cannot publish: {conflict}", is_final=True)
         image = record.spec.pinned_image
         is_local_only = image.pull_policy is PullPolicy.NEVER
         name = image.reference.partition("@")[0]
         lookups = list_start_lookups(record)
         try:
             info = await self._puller.find_image(need.node_id, lookups)
-            if need.after_unix_s:
-                return ImageCheck()
             if not info.image_id:
                 if is_local_only:
                     raise NotFound("it is not on the node", context={"image": name})
@@ -168,7 +194,7 @@ class SuccessorImages:
                 error.context
             )
             failure = f"cannot pull {name}: {abbreviate_digests(error.message)}"
-            return ImageCheck(failure, (is_refused or is_full) and not need.after_unix_s)
+            return ImageCheck(failure, is_refused or is_full)
         if info.problem:
             return ImageCheck(f"cannot run it: {abbreviate_digests(info.problem)}", is_final=True)
         return ImageCheck()
@@ -254,14 +280,14 @@ def list_start_lookups(record: ServiceRecord, *, is_fresh: bool = False) -> list
     ]
 
 
-def _get_queue(need: ImageNeed) -> tuple[str, bool]:
-    return need.service.project, bool(need.after_unix_s)
+def _get_queue(need: NodeNeed) -> tuple[str, bool]:
+    return need.service.project, isinstance(need, ResponseNeed)
 
 
-def _choose_ttl_s(need: ImageNeed, check: ImageCheck) -> float:
-    if need.role_of:
+def _choose_ttl_s(check: NodeCheck) -> float:
+    if isinstance(check, RoleCheck):
         return ROLE_RETRY_S if check.failure else ROLE_TTL_S
-    return RESPONSE_RETRY_S if check.failure and need.after_unix_s else CHECK_TTL_S
+    return RESPONSE_RETRY_S if check is ResponseCheck.SILENT else CHECK_TTL_S
 
 
 async def find_port_conflict(

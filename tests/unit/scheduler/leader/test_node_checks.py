@@ -10,9 +10,13 @@ import pytest
 from dray.clock import ManualClock, SystemClock
 from dray.errors import NotFound, PermissionDenied, ResourceExhausted, Unavailable
 from dray.model import ImagePin
-from dray.scheduler.leader.successor_images import CHECK_TTL_S, SuccessorImages
+from dray.scheduler.leader.node_checks import CHECK_TTL_S, NodeChecks
 from dray.scheduler.planning.reconcile import ObservedState
-from dray.scheduler.planning.reconcile.actions import ImageNeed
+from dray.scheduler.planning.reconcile.node_checks import (
+    ImageNeed,
+    ResponseCheck,
+    ResponseNeed,
+)
 from dray.scheduler.state.core.interfaces import LeaderState
 from dray.scheduler.state.transfers import Transfers
 from dray.views import ImageInfo
@@ -54,7 +58,7 @@ async def check(image, own, peer, transfer, fetched=HAS):
         leadership=SimpleNamespace(leader_state=lambda: state),
         clock=SystemClock(),
     )
-    images, need = SuccessorImages(environment), ImageNeed(a_key(), 1, node_id(1))
+    images, need = NodeChecks(environment), ImageNeed(a_key(), 1, node_id(1))
     images.request({need}, {a_key()})
     running = asyncio.create_task(images.run())
     await images.wait_changed()
@@ -115,12 +119,14 @@ async def test_the_responses_of_many_slow_nodes_are_kept_until_all_are_there():
         mirror=SimpleNamespace(snapshot=a_snapshot([a_record(a_service())])),
         clock=clock,
     )
-    images = SuccessorImages(environment)
-    needs = {ImageNeed(a_key(), 1, node_id(number), after_unix_s=1.0) for number in range(1, 81)}
+    images = NodeChecks(environment)
+    needs = {ResponseNeed(a_key(), 1, node_id(number), after_unix_s=1.0) for number in range(1, 81)}
     images.request(needs, {a_key()})
     running = asyncio.create_task(images.run())
     await clock.advance(3 * CHECK_TTL_S)
-    assert {need for need, result in images.checks.items() if not result.failure} == needs
+    assert {
+        need for need, result in images.checks.items() if result is ResponseCheck.RESPONDED
+    } == needs
     assert len(asked) == len(needs)
     images.request(set(), {a_key()})
     await clock.advance(2 * CHECK_TTL_S)
