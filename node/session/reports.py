@@ -239,7 +239,7 @@ class StatusReporter:
             projects = tuple(assigned.projects.values()) if assigned else ()
             try:
                 volumes = await adopter.adopt_and_list(cluster_id, projects)
-            except (Unavailable, DeadlineExceeded):
+            except (Unavailable, DeadlineExceeded):  # the engine is down; the last list stays valid
                 volumes = None
             listed = listed if volumes is None else tuple(map(_to_node_volume, volumes))
             if listed is not None:
@@ -250,6 +250,7 @@ class StatusReporter:
                 # Not before the first report, nor for each of many new volumes.
                 if sent is not None and self._clock.monotonic_s() >= check_at_s:
                     check_at_s = self._clock.monotonic_s() + VOLUME_REPORT_INTERVAL_S / 2
+                    # The last result stays until the next check.
                     with contextlib.suppress(DrayError, TimeoutError):
                         servers = await self._list_second_servers(data)
                 marked = (
@@ -332,7 +333,7 @@ def has_files(directory: str) -> bool:
                         return True
                     if entry.is_dir(follow_symlinks=False):
                         pending.append(entry.path)
-    except OSError:
+    except OSError:  # in doubt, it has files
         return True
     return False
 
@@ -361,7 +362,7 @@ class AnonymousVolumeInspector:
         }
         known = self._directories = {n: d for n, d in self._directories.items() if n in slots}
         for name in slots.keys() - known.keys():
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # in doubt, the volume is kept
                 known[name] = await self._runtime.find_volume_directory(name)
         self.empty = await asyncio.to_thread(_filter_empty, known) if known else {}
         unused = [name for name, slot in slots.items() if await self._is_unused(name, slot)]
@@ -384,7 +385,7 @@ class AnonymousVolumeInspector:
             return False
         try:  # the mounts of a container never change
             container = await self._runtime.inspect(tasks[0].container_id, seen_within_s=3_600.0)
-        except DrayError:
+        except DrayError:  # in doubt, the volume is kept
             return False
         return container is not None and all(mount.name != name for mount in container.volumes)
 

@@ -517,7 +517,7 @@ class Session:
             message = (
                 None if response is grpc.aio.EOF else LEADER_TO_NODE_CONVERTER.from_proto(response)
             )
-        except (grpc.aio.AioRpcError, TimeoutError, DrayError):
+        except (grpc.aio.AioRpcError, TimeoutError, DrayError):  # any failure counts as no response
             return None
         finally:
             await channel.close(0.0)
@@ -624,6 +624,7 @@ class Session:
     async def reconnect(self) -> None:
         """Close the stream gracefully, so that a new one opens with the current certificate."""
         if self._call is not None:
+            # The call has already ended.
             with contextlib.suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
                 await self._call.done_writing()
 
@@ -637,6 +638,7 @@ class Session:
             return
         self._is_leaving = True
         tasks = self._agent.tasks
+        # The daemon stops even if the leader is unreachable.
         with contextlib.suppress(TimeoutError, DrayError, grpc.aio.AioRpcError):
             async with asyncio.timeout(drain_timeout_s):
                 await self._send(Goodbye(GoodbyeKind.SHUTDOWN, drain_timeout_s))
@@ -662,6 +664,7 @@ class Session:
         """Announce that the daemon restarts, and wait for the leader to end the stream."""
         if self.connection is None or self._call is None or self._is_leaving:
             return
+        # The daemon stops even if the leader is unreachable.
         with contextlib.suppress(TimeoutError, DrayError, grpc.aio.AioRpcError):
             async with cleanup_timeout(GOODBYE_TIMEOUT_S):
                 await self._send(Goodbye(self._goodbye_kind))

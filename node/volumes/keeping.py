@@ -173,6 +173,7 @@ class VolumeKeeping:
 
     async def _load(self, cluster_id: ClusterId) -> None:
         """Read the stored state; without one, all of the cluster's volumes are protected."""
+        # Without the state, all volumes are protected.
         with contextlib.suppress(OSError, ValueError, KeyError, TypeError):
             stored = json.loads(await asyncio.to_thread(self._path.read_bytes))
             if stored["cluster"] == cluster_id:

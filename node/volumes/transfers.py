@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass, replace
 from typing import Final
 
+from dray.daemon.failures import log_failure
 from dray.daemon.log import Logger
 from dray.errors import DrayError, ErrorCode, FailedPrecondition, NotFound
 from dray.model import is_in_engine
@@ -185,6 +186,7 @@ class VolumeTransfers:
             DrayError: The engine does not respond.
         """
         for volume in await self._runtime.list_volumes((LABEL_VOLUME_CLUSTER, cluster_id)):
+            # It is in use, gone or unreadable, so it is kept.
             with (
                 contextlib.suppress(FailedPrecondition, NotFound, OSError),
                 self.lock(volume.name),
@@ -211,7 +213,9 @@ class VolumeTransfers:
                 # An empty volume would look like lost data.
                 if is_created:
                     is_cancelled = isinstance(error, asyncio.CancelledError)
-                    with contextlib.suppress(DrayError, TimeoutError):
+                    with log_failure(
+                        self._log, "incomplete volume not removed", DrayError, TimeoutError
+                    ):
                         async with asyncio.timeout(_CANCELLED_TIMEOUT_S if is_cancelled else None):
                             await self._runtime.remove_volume(target.name)
                 raise
@@ -384,5 +388,5 @@ async def _write_worker_stdin(process: Worker, archive: AsyncIterator[bytes]) ->
         try:
             process.stdin.write(piece)
             await process.stdin.drain()
-        except ConnectionError:
+        except ConnectionError:  # the worker has exited, and reports the cause
             return

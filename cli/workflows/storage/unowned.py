@@ -20,7 +20,7 @@ async def find_unowned(client: Client, name: str) -> str:
         return key
     try:
         spec = (await client.get_project(project, with_environment=False)).spec
-    except DrayError:
+    except DrayError:  # the name is then treated as an ordinary volume
         return ""
     volumes = spec.volumes if spec else ()
     return next((v.name for v in volumes if v.external and key in (v.key, v.name)), "")

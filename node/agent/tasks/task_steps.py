@@ -659,7 +659,7 @@ class TaskStepExecutor:
         """
         task_id, container_id = state.task_id, state.container_id
         if ended.exit_code == KILLED_EXIT_CODE and not ended.oom_killed:
-            with contextlib.suppress(DrayError):
+            with contextlib.suppress(DrayError):  # the exit is reported without this detail
                 ended = replace(ended, oom_killed=await self._runtime.was_oom_killed(container_id))
         if ended.exit_code == KILLED_EXIT_CODE or ended.oom_killed:
             # Docker's flag also stays set after a kill that the container survived long ago.
@@ -674,7 +674,7 @@ class TaskStepExecutor:
     async def _read_log_tail(self, container_id: str, timeout_s: float) -> str:
         """Return the end of a container's output; empty when it cannot be read in time."""
         output = b""
-        with contextlib.suppress(DrayError, TimeoutError):
+        with contextlib.suppress(DrayError, TimeoutError):  # the log tail is optional
             async with asyncio.timeout(timeout_s):
                 query = LogQuery(tail_lines=LOG_TAIL_LINES)
                 async with self._runtime.logs(container_id, query) as chunks:

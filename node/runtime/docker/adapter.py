@@ -551,7 +551,7 @@ class DockerRuntime:
             path = f"/containers/{container_id}/stats"
             query = {"stream": "0", "one-shot": "1"}
             stats = await self._client.call("GET", path, query=query)
-        except EngineApiError:
+        except EngineApiError:  # the container has exited
             return None
         return usage_from_stats(container_id, stats)
 

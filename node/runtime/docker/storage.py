@@ -85,7 +85,7 @@ async def _read_disk_usage(client: EngineClient) -> dict[str, Any]:
     )
     sizes: dict[str, Any] = {}
     for kind in kinds:
-        with contextlib.suppress(DeadlineExceeded):
+        with contextlib.suppress(DeadlineExceeded):  # these sizes are then unknown
             usage = await client.call("GET", "/system/df", query={"type": kind} if kind else None)
             sizes |= {name: value for name, value in usage.items() if value is not None}
             if kind == "build-cache":
@@ -146,7 +146,7 @@ async def open_volume(client: EngineClient, name: str) -> AsyncIterator[str]:
 
 async def ensure_helper_image(client: EngineClient) -> None:
     """Create the empty helper image if it is missing."""
-    with contextlib.suppress(EngineApiError):
+    with contextlib.suppress(EngineApiError):  # it is created below
         await client.call("GET", f"/images/{HELPER_IMAGE}/json")
         return
 
@@ -304,7 +304,7 @@ class VolumeKeepers:
         return entries
 
     async def _find(self, kind: str, name: str, suffix: str = "") -> EngineJson | None:
-        with contextlib.suppress(EngineApiError):
+        with contextlib.suppress(EngineApiError):  # missing, or too damaged to inspect
             found: EngineJson = await self._client.call(
                 "GET", f"/{kind}/{quote_path_segment(name)}{suffix}"
             )

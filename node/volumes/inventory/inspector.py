@@ -137,6 +137,7 @@ class DataInspector:
     async def _list_orphans(self, project: str) -> list[str]:
         """Return anonymous volumes with a database, that a project or Compose has left."""
         names: list[str] = []
+        # The rest of the inventory is still reported.
         with contextlib.suppress(DrayError, TimeoutError):
             async with asyncio.timeout(_ORPHANS_TIMEOUT_S):
                 volumes = (await self._runtime.list_storage(with_sizes=False)).volumes

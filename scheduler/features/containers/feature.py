@@ -345,7 +345,7 @@ async def _pump_exec_input(requests: AsyncIterator[Any], relay: Relay) -> None:
             if request.WhichOneof("message") != "input":
                 return
             await relay.send(from_proto(request.input, ExecInput))
-    except DrayError:
+    except DrayError:  # the receiving side reports the failure
         return
 
 

@@ -133,7 +133,7 @@ def _find_databases(directories: Mapping[str, str]) -> dict[str, str]:
     """Return each directory's kind of database, or ""; one in doubt is left out. Blocks."""
     databases = {}
     for name, path in directories.items():
-        with contextlib.suppress(OSError):
+        with contextlib.suppress(OSError):  # an unreadable directory is left out
             contents = read_contents(path)
             if contents.database or not contents.is_partial:
                 databases[name] = contents.database
@@ -213,7 +213,7 @@ def _describe_exit(container: Container) -> str:
 async def _read_log_tail(runtime: Runtime, container_id: str) -> str:
     """Return the last lines of a container's log, indented; empty if they cannot be read."""
     lines: deque[str] = deque(maxlen=LOG_TAIL_LINES)
-    with contextlib.suppress(DrayError, TimeoutError):
+    with contextlib.suppress(DrayError, TimeoutError):  # the log tail is optional
         async with (
             asyncio.timeout(LOG_TAIL_TIMEOUT_S),
             runtime.logs(container_id, LogQuery(tail_lines=LOG_TAIL_LINES)) as chunks,

@@ -210,7 +210,7 @@ def measure_directory(directory: str) -> int:
         # Files may vanish meanwhile, and restic reports those that cannot be read.
         with contextlib.suppress(OSError), os.scandir(pending.pop()) as entries:
             for entry in entries:
-                with contextlib.suppress(OSError):
+                with contextlib.suppress(OSError):  # only an estimate; files come and go
                     status = entry.stat(follow_symlinks=False)
                     inode = (status.st_dev, status.st_ino)
                     if stat.S_ISDIR(status.st_mode):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -11,6 +10,7 @@ from typing import Final
 
 from dray.clock import sleep_in_step
 from dray.compose.project.extensions.schedule import expand_shorthand
+from dray.daemon.failures import log_failure
 from dray.errors import DeadlineExceeded, DrayError, ErrorCode
 from dray.model import ONLY_BY_HAND, NodeCondition
 from dray.names import NodeId
@@ -95,7 +95,7 @@ class BackupLoop:
         async with asyncio.TaskGroup() as group:
             while True:
                 await sleep_in_step(self._clock, POLL_INTERVAL_S)
-                with contextlib.suppress(DrayError):  # the mirror resyncs, or the term ends
+                with log_failure(operations.environment.log, "backups not scheduled", DrayError):
                     snapshot = operations.environment.mirror.snapshot
                     await self._warn_of_missing_targets(snapshot)
                     if snapshot.backup_targets or snapshot.backup_statuses:

@@ -261,7 +261,7 @@ def _can_run(
 ) -> bool:
     try:
         check_placement(snapshot, services, node, nodes, action="restore")
-    except DrayError:
+    except DrayError:  # the refusal is the result
         return False
     return True
 

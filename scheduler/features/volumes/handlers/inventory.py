@@ -142,6 +142,7 @@ class InventoryHandlers(Handlers):
 
         async def ask(node_id: NodeId, name: str) -> DataInventory:
             inventory = DataInventory(problem="no response")
+            # Reported as the inventory's problem.
             with contextlib.suppress(DrayError, TimeoutError):
                 async with asyncio.timeout(SEARCH_TIMEOUT_S), self._semaphore:
                     inventory = await self._ask_node(node_id, query) or inventory
