@@ -165,7 +165,13 @@ def update(way: Cluster) -> Run:
         return len(now) == REPLICAS and not old & set(now)
 
     client = _start_caller(asker, way.web)
-    command = threading.Thread(target=way.replace)
+    ended_s: list[float] = []
+
+    def replace_all() -> None:
+        way.replace()
+        ended_s.append(time.time())
+
+    command = threading.Thread(target=replace_all)
     own &= list_daemon_pids()  # without short-lived children
     own_s, machine_s = sum(map(cpu_s, own)), _machine_cpu_s()
     began_s = time.time()
@@ -179,7 +185,7 @@ def update(way: Cluster) -> Run:
     command.join()
     return {
         "replaced_s": replaced_s,
-        "told_s": time.time() - began_s,
+        "told_s": ended_s[0] - began_s,
         "p99_ms": during["p99_ms"] or NEVER,
         "steady_p99_ms": before["p99_ms"] or NEVER,
         "steady_p50_ms": before["p50_ms"] or NEVER,
