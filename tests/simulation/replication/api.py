@@ -15,9 +15,11 @@ from dray.scheduler.commands.core.draft import WriteContext
 from dray.scheduler.commands.writer import request_id_of
 from dray.scheduler.features.volumes.handlers.backups import VolumeBackupHandlers
 from dray.scheduler.features.volumes.handlers.calls import OperationCalls
+from dray.scheduler.features.volumes.handlers.inventory import InventoryHandlers
 from dray.scheduler.features.volumes.handlers.moves import MoveHandlers, ReplicationHandlers
 from dray.scheduler.features.volumes.handlers.snapshots import SnapshotHandlers
 from dray.scheduler.features.volumes.uploads import restore_from_client
+from dray.scheduler.state.environment import HandlerResult
 from dray.scheduler.store.core.snapshot import VolumeKey
 from dray.views import CopyOptions, TaskTarget, VolumeTarget
 from tests.support.builders import PROJECT, CountingIds
@@ -40,11 +42,11 @@ class _Writes:
         """Commit a draft, and wait for the mirror."""
         call = WriteContext(request_id_of(request.write), self._environment.clock.unix_s())
         if request.write.dry_run:
-            return draft(self._environment.mirror.snapshot, call)
+            return HandlerResult(draft(self._environment.mirror.snapshot, call).reply, None)
         intent = WriteIntent.from_request(call.request_id, request)
         outcome = await self._committer.write(intent, lambda snapshot: draft(snapshot, call))
         await self._environment.mirror.wait_revision(outcome.revision)
-        return outcome
+        return HandlerResult(outcome.reply, None)
 
 
 class SimApi:
@@ -57,9 +59,12 @@ class SimApi:
             environment=environment,
             writer=_Writes(environment),
             states=SimpleNamespace(current=lambda: self._mirror),
-            get=lambda _: self._calls,
         )
         self._calls = OperationCalls(app)
+        app.get = {
+            OperationCalls: self._calls,
+            InventoryHandlers: InventoryHandlers(app),
+        }.__getitem__
         self._calls.last_leader, self._calls.backups = leader, jobs
         self._backups, self._snapshots = VolumeBackupHandlers(app), SnapshotHandlers(app)
         self._moves, self._replication = MoveHandlers(app), ReplicationHandlers(app)
