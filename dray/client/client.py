@@ -10,6 +10,7 @@ pages, as of one store revision.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -368,12 +369,7 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, WebCalls, ChunkedProjectCall
             requests[0].relabeled_configs.append(to_proto(config, spec_pb2.ConfigSpec))
         for secret in relabeled_secrets:
             requests[0].relabeled_secrets.append(to_proto(secret, spec_pb2.SecretSpec))
-        if len(requests) == 1:
-            return await self._call_write(requests[0], write, views.ApplyProjectResponse)
-        if write.stop_grace_s is not None:
-            await self._require_stop_options()
-        requests[0].write.CopyFrom(self._encode_write_options(write))
-        return await self._apply_project_in_chunks(requests)
+        return await self._apply_project(requests, write)
 
     async def apply_compose(
         self,
@@ -566,6 +562,8 @@ class Client(AlertCalls, VolumeCalls, UpgradeCalls, WebCalls, ChunkedProjectCall
         write: Write = DEFAULT_WRITE,
     ) -> views.RunServiceResponse:
         """Run a job now, or a one-off command in a new container of a service."""
+        if options is not None and options.spec is not None:  # older schedulers accept only that
+            options = dataclasses.replace(options, spec=options.spec.with_explicit_updates())
         request = cluster_pb2.RunServiceRequest(
             project=project,
             service=service,
