@@ -15,8 +15,6 @@ from dray.cluster.node_messages import AssignmentPush
 from dray.model import Assignment, ServiceKey
 from dray.names import NodeId
 from dray.scheduler.nodes.core.assignment_push import SpecCache, build_assignment_push
-from dray.scheduler.nodes.core.held_services import add_held_services
-from dray.scheduler.planning.reconcile.listening_ports import add_expected_ports
 from dray.scheduler.store.core.records import RolloutVerdict, VolumePin
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey, differing_keys
 
@@ -85,8 +83,7 @@ class Dispatcher:
         for node_id in node_ids:
             push = build_assignment_push(snapshot, node_id, cache)
             assert push is not None, node_id
-            push = add_expected_ports(snapshot, push)
-            self._streams.push_assignment(add_held_services(snapshot, push))
+            self._streams.push_assignment(push)
             if self._clock.monotonic_s() >= yield_at_s:
                 await self._clock.sleep(0)
                 yield_at_s = self._clock.monotonic_s() + _YIELD_INTERVAL_S

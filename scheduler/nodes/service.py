@@ -54,7 +54,6 @@ from dray.scheduler.nodes.core.admission import (
     find_or_register,
 )
 from dray.scheduler.nodes.core.assignment_push import build_assignment_push
-from dray.scheduler.nodes.core.held_services import add_held_services
 from dray.scheduler.nodes.core.image_sources import image_sources
 from dray.scheduler.nodes.core.mesh import MeshDirectory, find_public_address
 from dray.scheduler.nodes.gossip_key_retirement import retire_gossip_keys
@@ -67,7 +66,6 @@ from dray.scheduler.nodes.relays import RELAY_OPEN_TIMEOUT_S, NodeRelayBroker
 from dray.scheduler.nodes.roles import sync_node_roles
 from dray.scheduler.nodes.streams import NodeConnection, NodeStreams
 from dray.scheduler.planning.catch import call_catching_errors
-from dray.scheduler.planning.reconcile.listening_ports import add_expected_ports
 from dray.scheduler.state.core.interfaces import Leadership
 from dray.scheduler.state.transfers import Transfers
 from dray.scheduler.store.core.keys import removed_node_key
@@ -384,9 +382,7 @@ class NodeService(node_pb2_grpc.NodeServiceServicer):
         """Return a node's assignment, unless the dispatcher has it ready for its first stream."""
         if node_id in streams.latest_assignments and not streams.observations.node_info(node_id):
             return None
-        snapshot = self._get_snapshot()
-        push = build_assignment_push(snapshot, node_id)
-        return add_held_services(snapshot, add_expected_ports(snapshot, push)) if push else None
+        return build_assignment_push(self._get_snapshot(), node_id)
 
     async def _read_hello(self, context: Any) -> m.Hello | m.Refused:
         try:

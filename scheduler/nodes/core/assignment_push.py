@@ -34,9 +34,11 @@ from dray.model import (
     keeps_data,
 )
 from dray.names import NodeId
+from dray.scheduler.nodes.core.held_services import add_held_services
 from dray.scheduler.nodes.core.volume_owners import is_lent_by_admin, may_adopt
 from dray.scheduler.planning.reconcile.data.member_sets import list_sets
 from dray.scheduler.planning.reconcile.data.volumes import is_local_volume, volume_name_for_slot
+from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.store.core.records import ProjectRecord
 from dray.scheduler.store.core.snapshot import Snapshot, VolumeKey
@@ -64,7 +66,12 @@ def build_assignment_push(
     for key in wanted - cache.keys():
         record = snapshot.service_revision(ServiceKey(key[0], key[1]), key[2])
         cache[key] = (
-            (record, _with_in_place_changes(snapshot, record).spec_entry) if record else None
+            (
+                record,
+                with_expected_ports(snapshot, _with_in_place_changes(snapshot, record).spec_entry),
+            )
+            if record
+            else None
         )
     revisions = [revision for key in sorted(wanted) if (revision := cache[key])]
     stopping = {(t.slot.service_key, t.service_revision) for t in assignment.tasks if t.stop}
@@ -75,7 +82,7 @@ def build_assignment_push(
         for _, entry in revisions
     )
     parts = _all_project_parts(snapshot, assignment, [record for record, _ in revisions])
-    return AssignmentPush(replace(assignment, specs=specs), parts)
+    return add_held_services(snapshot, AssignmentPush(replace(assignment, specs=specs), parts))
 
 
 def _with_in_place_changes(snapshot: Snapshot, record: ServiceRecord) -> ServiceRecord:

@@ -11,7 +11,6 @@ from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
-from dray.cluster.node_messages import AssignmentPush
 from dray.model import (
     JOB_KINDS,
     AttemptReport,
@@ -44,12 +43,6 @@ def with_expected_ports(snapshot: Snapshot, entry: TaskSpecEntry) -> TaskSpecEnt
         return entry
     verdict = snapshot.port_verdicts.get(entry.service)
     return replace(entry, expected_ports=verdict.expected if verdict else ExpectedPorts())
-
-
-def add_expected_ports(snapshot: Snapshot, push: AssignmentPush) -> AssignmentPush:
-    """Return a node's assignment with the ports that it checks."""
-    specs = tuple(with_expected_ports(snapshot, entry) for entry in push.assignment.specs)
-    return replace(push, assignment=replace(push.assignment, specs=specs))
 
 
 def update_ports_verdict(context: PlanningContext, key: ServiceKey) -> Iterator[VerdictChange]:

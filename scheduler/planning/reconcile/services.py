@@ -599,21 +599,16 @@ def _plan_slots(
                 node_id = compute_volume_pinning(context, key, slot_spec, items, number).node_id
         if (check := steady_by_revision.get(revision)) and check.needs_no_change(items, node_id):
             continue
-        slot = DesiredSlot(
-            slot_key,
-            revision,
+        slot = replace(
+            base,
+            key=slot_key,
+            revision=revision,
             spec=slot_spec,
             may_update_now=not is_waiting,
-            update_order=base.update_order,
-            is_singleton=base.is_singleton,
             pinned_to=node_id,
             volumes_to_pin=pins,
-            waits_for_pinned_node=base.waits_for_pinned_node,
             may_create_task=may_begin,
             may_leave_node=number not in stay,
-            has_shared_data=base.has_shared_data,
-            replacement_reason=base.replacement_reason,
-            keeps_old_task=base.keeps_old_task,
         )
         plan.add_actions(*plan_slot(context, slot, items))
 
