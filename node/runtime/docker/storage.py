@@ -304,9 +304,13 @@ class VolumeKeepers:
         return entries
 
     async def _find(self, kind: str, name: str, suffix: str = "") -> EngineJson | None:
-        with contextlib.suppress(EngineApiError):  # missing, or too damaged to inspect
+        try:
             found: EngineJson = await self._client.call(
                 "GET", f"/{kind}/{quote_path_segment(name)}{suffix}"
             )
             return found
+        except EngineApiError as error:
+            # A container may be too damaged to inspect; an unprotected volume must be reported.
+            if kind == "volumes" and error.status != 404:
+                raise
         return None
