@@ -571,7 +571,6 @@ class Agent:
             return is_service_ready(discovery.view(), service)
         await discovery.wait_until_propagated(service)
         if not is_service_ready(discovery.view(), service):
-            await self.hold_for_successor(state)
             return False
         await self._clock.sleep(_CLIENT_DNS_CACHE_S)
         return True

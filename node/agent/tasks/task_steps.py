@@ -89,7 +89,9 @@ from dray.node.runtime.interface import (
 from dray.node.volumes.inventory.inspector import DataInspector
 from dray.node.volumes.keeping import VolumeKeeping
 from dray.templates.swarm import expand_file_content
+from dray.utils.polling import poll
 
+LAST_REQUESTS_TIMEOUT_S: Final = 2.0
 DRAIN_POLL_INTERVAL_S: Final = 0.25  # between two counts of a draining container's connections
 # The connections of a member's peers never end, and the set may lose another member meanwhile.
 MEMBER_DRAIN_MAX_S: Final = 2.0
@@ -174,6 +176,10 @@ class StepContext(Protocol):
 
     async def authorize_container_start(self, work: AttemptSpec) -> bool:
         """Return whether a container may start now; a singleton needs a lease."""
+        ...
+
+    async def hold_for_successor(self, state: TaskState) -> bool:
+        """Make a stopping task's new connections wait, if a successor follows; return whether."""
         ...
 
     def has_lease_expired(self, task_id: TaskId) -> bool:
@@ -704,6 +710,9 @@ class TaskStepExecutor:
         if state.address and decision.cause.is_graceful:
             with contextlib.suppress(DrayError):  # without a count there is nothing to wait for
                 await self._drain(work, container.pid, has_others=has_others)
+            if not has_others and await self._context.hold_for_successor(state):
+                with contextlib.suppress(DrayError):  # it has exited, so no request runs
+                    await self._finish_last_requests(container.pid)
         hook_failure = await self._stop_container(work, container_id, decision)
         await self._anonymous_volumes.record_volume_use(work, container_id)
         return ContainerStopped(hook_failure)
@@ -734,6 +743,12 @@ class TaskStepExecutor:
             if not is_busy:
                 return
             await self._clock.sleep(min(remaining_s, DRAIN_POLL_INTERVAL_S))
+
+    async def _finish_last_requests(self, pid: int) -> None:
+        """Wait for the quick requests that `_drain` leaves running, now that no client connects."""
+        async for _ in poll(self._clock, DRAIN_POLL_INTERVAL_S, LAST_REQUESTS_TIMEOUT_S):
+            if not any(client.is_busy for client in await self._network.list_connections(pid)):
+                return
 
     # ---- clean up --------------------------------------------------------------------------------
 
