@@ -17,8 +17,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from dray.cli.base.exit_status import ExitCode, exit_code_of
+from dray.cli.parser.aliases import expand_aliases, raise_unknown_arguments
 from dray.cli.parser.builder import build_parser, import_command
-from dray.cli.parser.spellings import expand_aliases, raise_unknown_arguments
 from dray.cli.parser.tree import (
     PREFIXES,
 )

@@ -11,7 +11,7 @@ pytest_plugins = [
     "tests.support.plugins.guard",
     "tests.support.plugins.report",
     "tests.texts.plugin",
-    "tests.support.plugins.unmeasured",
+    "tests.support.plugins.coverage_exclusions",
     "tests.lab.fixtures",
 ]
 

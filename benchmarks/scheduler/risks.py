@@ -29,7 +29,7 @@ from benchmarks.scheduler.planning import GIB, a_node_info, all_ready, an_etcd, 
 from benchmarks.support.provenance import about
 from dray.client import Client, ClientLimits
 from dray.model import NodeCapacity, ProjectSpec
-from tests.simulation.scheduler.losses import compare_losses
+from tests.simulation.scheduler.risk_predictions import compare_losses
 from tests.support.builders import a_service
 from tests.support.fakes.node import running_nodes
 from tests.support.servers.scheduler import Schedulers, init_cluster

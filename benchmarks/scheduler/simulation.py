@@ -28,8 +28,8 @@ from typing import Final
 
 from benchmarks.support.provenance import about
 from tests.simulation.scheduler.autoscaling import scaled_world
-from tests.simulation.scheduler.gaps import MISSING_MAX_S
 from tests.simulation.scheduler.rebalancing import evened_world
+from tests.simulation.scheduler.slot_downtime import MISSING_MAX_S
 from tests.simulation.scheduler.world import FAULTS_UNTIL_S, SERVICES, world_of
 
 SHOWN_MAX: Final = 20  # broken seeds that are printed with what is broken

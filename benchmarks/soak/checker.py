@@ -7,7 +7,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-from benchmarks.soak import claims, interruptions, predictions, promises, reasons, routes
+from benchmarks.soak import (
+    check_guarantees,
+    check_interruptions,
+    check_reported_state,
+    check_routes,
+    check_stop_reasons,
+    predictions,
+)
 from benchmarks.soak.history import (
     Failover,
     Load,
@@ -55,7 +62,7 @@ def check_recovery(timeline: Timeline, run: Run) -> Iterator[Violation]:
     shown = {poll.volume: poll.operation for poll in timeline.all(Poll) if poll.at >= run.healed}
     problems += [f"{volume} is still busy: {text}" for volume, text in shown.items() if text]
     counts = [
-        claims.count_ready(report)
+        check_reported_state.count_ready(report)
         for report in timeline.all(Report)
         if report.command == "status" and not report.exit_code and report.start >= run.healed
     ]
@@ -90,14 +97,31 @@ def check_coverage(timeline: Timeline, run: Run) -> Iterator[Violation]:
 
 
 _CHECKS: Final = (
-    *(promises.check_writes, promises.check_singleton, promises.check_connections),
-    *(promises.check_stops, claims.check_reports, claims.check_exit_codes, claims.check_reverts),
-    *(interruptions.check_interruptions, interruptions.check_fences, promises.check_data_reverts),
-    *(reasons.check_stop_reasons, routes.check_routes, routes.check_explained_routes),
     *(
-        promises.check_failovers,
-        promises.check_repairs,
-        promises.check_migrations,
+        check_guarantees.check_writes,
+        check_guarantees.check_singleton,
+        check_guarantees.check_connections,
+    ),
+    *(
+        check_guarantees.check_stops,
+        check_reported_state.check_reports,
+        check_reported_state.check_exit_codes,
+        check_reported_state.check_reverts,
+    ),
+    *(
+        check_interruptions.check_interruptions,
+        check_interruptions.check_fences,
+        check_guarantees.check_data_reverts,
+    ),
+    *(
+        check_stop_reasons.check_stop_reasons,
+        check_routes.check_routes,
+        check_routes.check_explained_routes,
+    ),
+    *(
+        check_guarantees.check_failovers,
+        check_guarantees.check_repairs,
+        check_guarantees.check_migrations,
         predictions.check_predictions,
         check_recovery,
         check_coverage,

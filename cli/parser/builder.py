@@ -12,7 +12,7 @@ from types import ModuleType
 from typing import Any, Final, NoReturn
 
 from dray.cli.base.exit_status import UsageError
-from dray.cli.parser.spellings import normalize_spelling
+from dray.cli.parser.aliases import normalize_spelling
 from dray.cli.parser.tree import (
     PREFIXES,
     SHORT_HELP_GROUPS,
@@ -90,7 +90,7 @@ class _Parser(argparse.ArgumentParser):
     def _raise_unknown_command(self, unknown_verb: str) -> NoReturn:
         import difflib  # only here: it costs 5 ms
 
-        from dray.cli.parser.equivalents import suggest_equivalent
+        from dray.cli.parser.foreign_command_hints import suggest_equivalent
 
         following = (
             self.command_line[self.command_line.index(unknown_verb) + 1 :]

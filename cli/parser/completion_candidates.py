@@ -33,8 +33,8 @@ def kind_of_next_argument(words: Sequence[str]) -> str:
     Args:
         words: The command line before the word that is completed, without `dray`.
     """
+    from dray.cli.parser.aliases import normalize_spelling
     from dray.cli.parser.builder import build_verb_parser
-    from dray.cli.parser.spellings import normalize_spelling
 
     words = normalize_spelling(words)
     if not words or words[0] not in VERBS:

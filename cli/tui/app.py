@@ -20,9 +20,9 @@ from dray.cli.dashboard.apply_changes import apply_change, preview_change
 from dray.cli.dashboard.core.changes import ClusterChange, Confirmation
 from dray.cli.dashboard.core.pages import Page
 from dray.cli.dashboard.core.shell import SHELL_COMMAND
-from dray.cli.dashboard.core.spans import TONE_STYLES, Line
+from dray.cli.dashboard.core.styled_text import TONE_STYLES, Line
 from dray.cli.dashboard.core.usage import SAMPLE_INTERVAL_S
-from dray.cli.dashboard.sources import (
+from dray.cli.dashboard.page_loaders import (
     PROBLEMS_REFRESH_INTERVAL_S,
     PageDataSources,
     fetch_explanation,

@@ -8,7 +8,7 @@ import termios
 from types import TracebackType
 from typing import Final, Self
 
-from dray.cli.dashboard.core.spans import to_ansi
+from dray.cli.dashboard.core.styled_text import to_ansi
 from dray.cli.tui.core.frame import render_frame
 from dray.cli.tui.core.session import Session
 from dray.clock import SystemClock

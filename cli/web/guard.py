@@ -18,7 +18,7 @@ from starlette.responses import PlainTextResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from starlette.websockets import WebSocketClose
 
-from dray.cli.web.caller import SCOPE_KEY, WEBSOCKET_PROTOCOL, Caller
+from dray.cli.web.current_user import SCOPE_KEY, WEBSOCKET_PROTOCOL, Caller
 from dray.cluster.web import LOGIN_PATH
 
 _SECURITY_HEADERS: Final = {

@@ -19,7 +19,7 @@ from starlette.responses import HTMLResponse, PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import Scope
 
-from dray.cli.web.caller import Caller, get_caller
+from dray.cli.web.current_user import Caller, get_caller
 from dray.cli.web.guard import Refusal
 from dray.cli.web.rate_limit import RateLimit
 from dray.cli.web.rendering import render

@@ -21,9 +21,9 @@ from dray.cli.dashboard.core.lists import (
     task_matches_page,
 )
 from dray.cli.dashboard.core.locations import PageKind, PageLocation
-from dray.cli.dashboard.core.spans import Tone
+from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.core.usage import current_usage, node_key, service_key
-from dray.cli.dashboard.sources import PageDataSources, load_graphs, load_table
+from dray.cli.dashboard.page_loaders import PageDataSources, load_graphs, load_table
 from dray.cli.views.backups import BackupsView, list_protection_warnings
 from dray.cli.views.details import ExplainView
 from dray.cli.views.ingress import IngressView
@@ -34,9 +34,9 @@ from dray.cli.views.problems import format_scope
 from dray.cli.views.replicas import UNKNOWN_AGES_WARNING
 from dray.cli.views.risks import RisksView
 from dray.cli.views.storage import VolumesView
-from dray.cli.web.listings import ROWS_MAX, list_objects, list_table
 from dray.cli.web.parameters import Selection
 from dray.cli.web.rendering import draw_chart
+from dray.cli.web.table_rows import ROWS_MAX, list_objects, list_table
 from dray.cli.workflows.compose.deployed import fetch_deployed_spec
 from dray.cli.workflows.storage.inventory import (
     fetch_inventory,

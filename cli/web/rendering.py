@@ -13,7 +13,7 @@ import leather
 from markupsafe import Markup
 
 from dray.cli.dashboard.core.graphs import HISTORY_MINUTES
-from dray.cli.dashboard.core.spans import strip_control_characters
+from dray.cli.dashboard.core.styled_text import strip_control_characters
 from dray.cli.views.text import format_age, format_timestamp, pluralize
 from dray.names import run_name
 

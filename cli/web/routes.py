@@ -19,7 +19,7 @@ from starlette.routing import BaseRoute, Route, WebSocketRoute
 
 from dray.cli.dashboard.apply_changes import apply_change, preview_change
 from dray.cli.dashboard.core.changes import StartServices
-from dray.cli.web.caller import get_caller
+from dray.cli.web.current_user import get_caller
 from dray.cli.web.panels import LOADER_BY_PANEL
 from dray.cli.web.parameters import parse_change, parse_selection
 from dray.cli.web.rendering import render

@@ -15,8 +15,8 @@ from typing import Final
 
 from dray.cli.dashboard.cluster_watch import follow_cluster
 from dray.cli.dashboard.core.cluster import ClusterState
-from dray.cli.dashboard.sources import PageDataSources
-from dray.cli.web.caller import Caller
+from dray.cli.dashboard.page_loaders import PageDataSources
+from dray.cli.web.current_user import Caller
 from dray.cli.web.guard import Refusal
 from dray.client import Client
 from dray.clock import Clock

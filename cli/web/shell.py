@@ -13,7 +13,7 @@ from typing import Final
 
 from starlette.websockets import WebSocket, WebSocketDisconnect, WebSocketState
 
-from dray.cli.web.caller import WEBSOCKET_PROTOCOL, get_caller
+from dray.cli.web.current_user import WEBSOCKET_PROTOCOL, get_caller
 from dray.cli.web.parameters import parse_shell, parse_terminal_size
 from dray.client import ExecSession
 from dray.errors import DrayError, InvalidRequest, PermissionDenied, ResourceExhausted

@@ -7,10 +7,10 @@ import json
 import pytest
 
 from dray.cli import app
+from dray.cli.parser.aliases import expand_aliases
 from dray.cli.parser.builder import build_parser
-from dray.cli.parser.spellings import expand_aliases
 from dray.cli.parser.tree import NEW_SPELLING_BY_OLD
-from tests.compatibility.surface import RELEASES
+from tests.compatibility.public_api_surface import RELEASES
 
 # Old spelling, new spelling, arguments. Only add to this list.
 RENAMED = [

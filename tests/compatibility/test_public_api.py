@@ -9,13 +9,14 @@ from typing import Any
 
 import pytest
 
-from tests.compatibility import surface
-from tests.compatibility.surface import RELEASES
+from tests.compatibility import public_api_surface
+from tests.compatibility.public_api_surface import RELEASES
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 @pytest.mark.parametrize(
-    ("name", "describe"), [("library", surface.library), ("commands", surface.command_line)]
+    ("name", "describe"),
+    [("library", public_api_surface.library), ("commands", public_api_surface.command_line)],
 )
 def test_every_function_and_flag_of_earlier_releases_still_exists(
     release: Path, name: str, describe: Callable[[], dict[str, Any]]
@@ -23,7 +24,7 @@ def test_every_function_and_flag_of_earlier_releases_still_exists(
     """Every function, class, argument, verb and flag of then is there, and called as then."""
     then = json.loads((release / f"{name}.json").read_text())
     assert len(then) > 10
-    assert list(surface.missing(then, describe())) == []
+    assert list(public_api_surface.missing(then, describe())) == []
 
 
 @pytest.mark.parametrize(
@@ -48,18 +49,18 @@ def test_every_function_and_flag_of_earlier_releases_still_exists(
 )
 def test_each_kind_of_breaking_change_is_detected(then: Any, now: Any, said: str) -> None:
     """Each way to break a program that this comparison is for."""
-    assert list(surface.missing(then, now)) == [said]
+    assert list(public_api_surface.missing(then, now)) == [said]
 
 
 def test_additions_are_not_breaking_changes() -> None:
     """New names, flags, members and optional arguments disturb nobody."""
     then = {"f": {"call": "a"}, "E": {"members": ["ONE"]}}
     now = {"f": {"call": "a, b=, *, c="}, "E": {"members": ["ONE", "TWO"]}, "g": {"call": ""}}
-    assert list(surface.missing(then, now)) == []
+    assert list(public_api_surface.missing(then, now)) == []
     then = {"x": {"places": [{"choices": ["a"], "values": "None"}]}}
     now = {"x": {"places": [{"choices": ["a", "b"], "values": "?"}]}}
-    assert list(surface.missing(then, now)) == []
-    assert list(surface.missing(now, then)) == [
+    assert list(public_api_surface.missing(then, now)) == []
+    assert list(public_api_surface.missing(now, then)) == [
         "x.places.0.choices: b is gone",
         "x.places.0.values was ? and is None",
     ]

@@ -8,7 +8,7 @@ from typing import Final
 
 import pytest
 
-from tests.compatibility import reading
+from tests.compatibility import stored_data_reader
 
 RELEASES: Final = sorted(Path(__file__).parent.glob("format_*"))
 
@@ -17,16 +17,18 @@ RELEASES: Final = sorted(Path(__file__).parent.glob("format_*"))
 def test_data_of_earlier_releases_reads_unchanged(release: Path) -> None:
     """Every record, file and label means what the release that wrote it took it to mean."""
     then = json.loads((release / "read.json").read_text())
-    now = json.loads(json.dumps(reading.read(json.loads((release / "stored.json").read_text()))))
+    now = json.loads(
+        json.dumps(stored_data_reader.read(json.loads((release / "stored.json").read_text())))
+    )
     assert len(then) > 30
-    assert list(reading.changed(then, now, "")) == []
+    assert list(stored_data_reader.changed(then, now, "")) == []
 
 
 def test_a_removed_or_changed_field_is_detected() -> None:
     """A field that is gone, or that means something else, is named; a new one is not."""
     then = {"a": [{"b": 1, "c": 2}]}
-    assert list(reading.changed(then, {"a": [{"b": 1, "c": 2, "new": 0}]}, "")) == []
-    assert list(reading.changed(then, {"a": [{"b": 3}]}, "")) == [
+    assert list(stored_data_reader.changed(then, {"a": [{"b": 1, "c": 2, "new": 0}]}, "")) == []
+    assert list(stored_data_reader.changed(then, {"a": [{"b": 3}]}, "")) == [
         ".a[0].b was 1 and is 3",
         ".a[0].c was 2 and is 'nothing'",
     ]

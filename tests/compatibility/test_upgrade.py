@@ -10,7 +10,7 @@ from typing import Any, Final
 import pytest
 
 from tests.compatibility.mixed_cluster import MixedCluster, list_running, unpack
-from tests.compatibility.shop import SHOP
+from tests.compatibility.sample_project import SHOP
 from tests.lab.etcd import EtcdCluster
 from tests.lab.fixtures import LabFactory
 

@@ -1,4 +1,4 @@
-"""Hints and examples use no old spelling of a command; `test_guides.py` checks the manual."""
+"""Hints and examples use no old spelling of a command; another test checks the manual."""
 
 from __future__ import annotations
 

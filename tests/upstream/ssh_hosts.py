@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import not_linux
+from tests.support import run_as_on_macos
 from tests.support.plugins import guard
 from tests.vms.cluster import Machines, build_bundle
 
@@ -19,7 +19,7 @@ MARKS = [
     pytest.mark.filterwarnings("ignore:subprocess .* is still running"),  # the machines
 ]
 
-DRAY = shlex.join((sys.executable, not_linux.__file__))
+DRAY = shlex.join((sys.executable, run_as_on_macos.__file__))
 N1, N2, N3, N4 = (f"root@192.0.2.{number}" for number in range(1, 5))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.upstream import ssh_hosts
 from tests.upstream.ssh_hosts import N1, N2, N3
 from tests.vms.cluster import LAPTOP
-from tests.vms.root import RESTORE_PYTHON
+from tests.vms.root_filesystem import RESTORE_PYTHON
 
 pytestmark, world = ssh_hosts.MARKS, ssh_hosts.world
 

@@ -17,7 +17,7 @@ from tests.lab.wait import wait_for
 from tests.upstream import ssh_hosts
 from tests.upstream.ssh_hosts import DRAY, N1, N2, N3, N4
 from tests.vms.cluster import LAPTOP
-from tests.vms.root import RESTORE_PYTHON
+from tests.vms.root_filesystem import RESTORE_PYTHON
 
 pytestmark, world = ssh_hosts.MARKS, ssh_hosts.world
 

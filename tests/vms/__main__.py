@@ -16,12 +16,12 @@ from typing import Final
 from tests.lab.errors import LabError
 from tests.vms.cluster import Machines, build_bundle
 from tests.vms.durability import Durability
-from tests.vms.empty import Empty
 from tests.vms.encryption import Encryption
 from tests.vms.installation import FromGit, FromWheel
-from tests.vms.moves import Moves
+from tests.vms.mtls_migration import Moves
 from tests.vms.network import NAME
-from tests.vms.story import Story, Transcript
+from tests.vms.shared_steps import Story, Transcript
+from tests.vms.start_blank_machines import Empty
 from tests.vms.tour import Tour
 
 COUNT: Final = 3  # as in the README

@@ -19,11 +19,11 @@ from tests.lab.cache import made_once
 from tests.lab.errors import LabError
 from tests.lab.wait import wait_for
 from tests.vms.clock import Clock
-from tests.vms.contained import Contained
 from tests.vms.laptop import Laptop
 from tests.vms.machine import Machine
 from tests.vms.network import NAME, Network
-from tests.vms.root import BareRoot, PipRoot
+from tests.vms.root_filesystem import BareRoot, PipRoot
+from tests.vms.shared_kernel_machine import Contained
 
 __all__ = ["LAPTOP", "Machines", "build_bundle"]
 

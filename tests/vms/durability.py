@@ -15,8 +15,8 @@ from typing import Any, Final
 from benchmarks.soak.images import build_root
 from tests.vms.cluster import LAPTOP
 from tests.vms.machine import Machine
-from tests.vms.root import POSTGRES_FILE
-from tests.vms.story import Story, expect
+from tests.vms.root_filesystem import POSTGRES_FILE
+from tests.vms.shared_steps import Story, expect
 
 DATABASES: Final = Path(__file__).with_name("databases.yaml")
 PORTS: Final = {"moving": 5432, "waiting": 5433}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from tests.vms.story import Story, expect
+from tests.vms.shared_steps import Story, expect
 
 __all__ = ["Encryption"]
 

@@ -14,15 +14,15 @@ from typing import Final
 
 from tests.lab.releases import CHECKOUT
 from tests.vms.cluster import LAPTOP
-from tests.vms.empty import Empty
-from tests.vms.story import expect
+from tests.vms.shared_steps import expect
+from tests.vms.start_blank_machines import Empty
 from tests.vms.tour import SCRIPT
 
 TIMEOUT_S: Final = 1800
 PRETEND_MACOS: Final = f"""if command -v go; then exit 1; fi
 python=$(dirname "$(readlink -f ~/.local/bin/dray)")/python
-cp {shlex.quote(str(CHECKOUT))}/tests/support/not_linux.py ~/bin
-printf '#!/bin/sh\\nexec %s ~/bin/not_linux.py "$@"\\n' "$python" >~/bin/dray
+cp {shlex.quote(str(CHECKOUT))}/tests/support/run_as_on_macos.py ~/bin
+printf '#!/bin/sh\\nexec %s ~/bin/run_as_on_macos.py "$@"\\n' "$python" >~/bin/dray
 chmod +x ~/bin/dray"""
 UI: Final = """trap 'tmux -S tmux kill-server' EXIT; tmux -S tmux new -d -x 110 -y 12 'dray ui'
 timeout 60 sh -c 'until tmux -S tmux capture-pane -p | grep hello; do sleep 1; done'"""

@@ -13,7 +13,7 @@ from tests.lab.errors import LabError
 from tests.lab.wait import wait_for
 from tests.vms.clock import Clock, can_accelerate
 from tests.vms.network import Network, address, hardware_address, tap
-from tests.vms.root import Root
+from tests.vms.root_filesystem import Root
 
 __all__ = ["Machine"]
 

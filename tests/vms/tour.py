@@ -15,7 +15,7 @@ from packaging.version import Version
 from dray import __version__
 from tests.lab.bundle import build_bundle
 from tests.vms.cluster import LAPTOP
-from tests.vms.story import Story, expect
+from tests.vms.shared_steps import Story, expect
 
 SCRIPT: Final = Path(__file__).with_suffix(".sh")
 

@@ -21,8 +21,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from benchmarks.cluster.clustered import images
+from benchmarks.cluster.clustered.case_runner import CASES, Trial
 from benchmarks.cluster.clustered.cluster import Cluster, start_cluster
-from benchmarks.cluster.clustered.trial import CASES, Trial
 from benchmarks.support.provenance import about
 from benchmarks.support.summaries import summary
 from tests.e2e.cluster import Failed

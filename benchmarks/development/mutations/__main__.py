@@ -65,7 +65,14 @@ GROUPS: Final = {
         ),
         tuple(
             f"unit/scheduler/**/test_{name}.py"
-            for name in ("permissions", "*_rights", "visibility", "deploy_keys", "oidc_*")
+            for name in (
+                "permissions",
+                "stream_revocation",
+                "docker_socket_escalation",
+                "tenant_visibility",
+                "deploy_keys",
+                "oidc_*",
+            )
         ),
     ),
     "upgrades": Group(
@@ -93,10 +100,9 @@ GROUPS: Final = {
         (
             "unit/scheduler/features/volumes",
             "unit/scheduler/commands/test_volume_*.py",
-            "unit/scheduler/commands/test_ownership.py",
-            "unit/scheduler/commands/test_one_writer*.py",
-            "unit/scheduler/nodes/test_hosts.py",
-            "unit/scheduler/planning/**/test_succession*.py",
+            "unit/scheduler/commands/test_name_and_port_ownership.py",
+            "unit/scheduler/commands/test_single_volume_writer.py",
+            "unit/scheduler/nodes/test_host_liveness.py",
             "unit/scheduler/planning/**/test_*data*.py",
             "unit/scheduler/planning/**/test_*volume*.py",
         ),

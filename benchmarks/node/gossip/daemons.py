@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import IO, Protocol
 
-from benchmarks.node.gossip.netlab import NetLab
+from benchmarks.node.gossip.network_namespaces import NetLab
 
 __all__ = ["Cluster", "Dray", "Heard", "Kind", "Serf", "cluster"]
 

@@ -14,7 +14,7 @@ from typing import Final
 from dray.model import NodeCondition
 from dray.scheduler.nodes.core.sessions import TICK_INTERVAL_S
 from tests.simulation.gossip.cluster import node_id_of
-from tests.simulation.gossip.large import large_cluster
+from tests.simulation.gossip.large_cluster import large_cluster
 from tests.simulation.gossip.leader import Leader
 from tests.simulation.gossip.world import LinkQuality
 

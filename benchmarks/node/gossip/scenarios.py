@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 
 from benchmarks.node.gossip.daemons import Cluster
-from benchmarks.node.gossip.netlab import starved
+from benchmarks.node.gossip.network_namespaces import starved
 
 __all__ = ["SCENARIOS", "Figures", "Plan", "Scenario"]
 

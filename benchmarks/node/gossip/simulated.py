@@ -33,7 +33,7 @@ from dray.node.gossip.core.facts.store import FactStore
 from dray.node.gossip.core.interface import PublishFact
 from dray.node.gossip.core.swim import SwimCore
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
-from tests.simulation.gossip.large import large_cluster
+from tests.simulation.gossip.large_cluster import large_cluster
 from tests.simulation.gossip.seeded_runs import broken_in
 
 __all__ = ["PARTS", "large", "worlds"]

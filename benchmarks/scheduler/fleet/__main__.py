@@ -27,8 +27,8 @@ from pathlib import Path
 
 from benchmarks.scheduler.fleet.cluster import ZONES, Cluster
 from benchmarks.scheduler.fleet.hosts import Cgroup, set_up_router
+from benchmarks.scheduler.fleet.results_table import TITLES, render_table
 from benchmarks.scheduler.fleet.scenarios import REPLICAS_PER_SERVICE, ROLLOUT_REPLICAS, Run
-from benchmarks.scheduler.fleet.table import TITLES, render_table
 from benchmarks.support.provenance import about, etcd_version
 
 ALWAYS = ("join", "start", "deploy")  # the other scenarios need these

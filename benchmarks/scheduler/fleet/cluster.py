@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.scheduler.fleet.census import write_atomically
+from benchmarks.scheduler.fleet.container_counts import write_atomically
 from benchmarks.scheduler.fleet.hosts import Cgroup, Host, cut_power
 from dray.access.authority import (
     CertificateAuthority,

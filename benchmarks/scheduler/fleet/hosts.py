@@ -17,7 +17,7 @@ from pathlib import Path
 
 import psutil
 
-from benchmarks.node.gossip.netlab import run
+from benchmarks.node.gossip.network_namespaces import run
 
 ROUTER = "10.77.0.1"
 CGROUP_V1 = Path("/sys/fs/cgroup/cpu")

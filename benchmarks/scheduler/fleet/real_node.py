@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from unittest import mock
 
-from benchmarks.scheduler.fleet.census import IMAGES, Census
+from benchmarks.scheduler.fleet.container_counts import IMAGES, Census
 from dray.machine.tools import run_tool
 from dray.names import DOCKER_NETWORK
 from dray.node import __main__ as node_main

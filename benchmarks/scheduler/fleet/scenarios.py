@@ -13,8 +13,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from benchmarks.scheduler.fleet.census import IMAGES, read_census
 from benchmarks.scheduler.fleet.cluster import Cluster, Program
+from benchmarks.scheduler.fleet.container_counts import IMAGES, read_census
 from dray.errors import DrayError
 from dray.model import (
     ConstraintOp,

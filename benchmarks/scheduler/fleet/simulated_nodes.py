@@ -22,7 +22,7 @@ import time
 from collections.abc import Collection
 from pathlib import Path
 
-from benchmarks.scheduler.fleet.census import Census
+from benchmarks.scheduler.fleet.container_counts import Census
 from benchmarks.scheduler.fleet.simulated_gossip import Responder, ZoneGossip
 from dray import __version__
 from dray.addresses import parse_host_port

@@ -36,9 +36,9 @@ from benchmarks.scheduler.placement.measure import (
     measure_openb,
 )
 from benchmarks.scheduler.placement.policies import POLICIES
-from benchmarks.scheduler.placement.rounds import measure_rounds
+from benchmarks.scheduler.placement.results_table import markdown_table
 from benchmarks.scheduler.placement.speed import measure_speed
-from benchmarks.scheduler.placement.table import markdown_table
+from benchmarks.scheduler.placement.trace_in_rounds import measure_rounds
 
 SECTIONS = ("openb", "rounds", "gpu", "identical", "mix", "dlrm")
 

@@ -2,7 +2,7 @@
 
 Read in the sources or papers of: kube-scheduler 1.20 (MostAllocated, LeastAllocated,
 BalancedAllocation, numFeasibleNodesToFind), Nomad 2.0 (binpack on log2(n) or 2 random nodes),
-SwarmKit (fewest tasks), Tetris (SIGCOMM'14), FGD (ATC'23; see `fgd`). Ties go to the lowest row,
+SwarmKit (fewest tasks), Tetris (SIGCOMM'14), FGD (ATC'23). Ties go to the lowest row,
 except where the product breaks them at random.
 """
 
@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 import numpy as np
 from numpy.typing import NDArray
 
-from benchmarks.scheduler.placement.fgd import FgdPolicy
+from benchmarks.scheduler.placement.fragmentation_gradient_descent import FgdPolicy
 from benchmarks.scheduler.placement.simulate import Policy, Simulation
 from benchmarks.scheduler.placement.workload import Kind, Workload
 from dray.scheduler.planning.placement.columns.request import TaskDemand
@@ -26,7 +26,7 @@ from dray.scheduler.planning.placement.score import (
     build_task_mix,
     choose_gpus,
 )
-from tests.support.reference_score import score_rows
+from tests.support.reference_packing_score import score_rows
 
 __all__ = ["OURS", "POLICIES", "RANDOM_POLICIES", "FormulaPolicy", "OurPolicy"]
 

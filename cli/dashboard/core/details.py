@@ -14,7 +14,7 @@ from dray.cli.dashboard.core.lists import (
     task_tone,
 )
 from dray.cli.dashboard.core.locations import PageKind
-from dray.cli.dashboard.core.spans import Line, Span, Tone, wrap_words
+from dray.cli.dashboard.core.styled_text import Line, Span, Tone, wrap_words
 from dray.cli.dashboard.core.usage import UsageSamples, sparkline
 from dray.cli.views.jobs import job_lines, job_to_json
 from dray.cli.views.problems import problem_to_json

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.dashboard.core.locations import PageLocation
 from dray.cli.dashboard.core.pages import Page
-from dray.cli.dashboard.core.spans import Line, Span, Tone
+from dray.cli.dashboard.core.styled_text import Line, Span, Tone
 from dray.cli.views.text import format_size
 
 if TYPE_CHECKING:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dray.cli.core.storage import ClusterImage, NodeVolume, volume_display_name
 from dray.cli.dashboard.core.locations import PageKind, PageLocation
-from dray.cli.dashboard.core.spans import Tone
+from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.core.usage import Usage
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.tables import Table

@@ -18,7 +18,7 @@ from dray.cli.dashboard.core.lists import (
     table_columns,
 )
 from dray.cli.dashboard.core.locations import PageKind, PageLocation
-from dray.cli.dashboard.core.spans import Tone, strip_control_characters, wrap_at_width
+from dray.cli.dashboard.core.styled_text import Tone, strip_control_characters, wrap_at_width
 from dray.cli.dashboard.core.usage import Usage
 from dray.cli.views.tables import Table
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from dray.cli.dashboard.core.locations import TABS, TEXT_PAGES, PageKind, PageLocation
 from dray.cli.dashboard.core.pages import TextLine, TextPage
-from dray.cli.dashboard.core.spans import Tone
+from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.tui.core.actions import change, navigation
 from dray.cli.tui.core.effects import Effect
 from dray.cli.tui.core.state import Command, Prompt, SessionState

@@ -12,7 +12,7 @@ from dray.cli.dashboard.core.graphs import GraphPage, graph_lines
 from dray.cli.dashboard.core.lists import ListRow, node_tone
 from dray.cli.dashboard.core.locations import TABS, PageKind, PageLocation
 from dray.cli.dashboard.core.pages import ListPage, TextLine, TextPage
-from dray.cli.dashboard.core.spans import (
+from dray.cli.dashboard.core.styled_text import (
     Line,
     Span,
     Tone,

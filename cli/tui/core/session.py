@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dray.cli.dashboard.core.changes import Confirmation
 from dray.cli.dashboard.core.pages import ListPage
-from dray.cli.dashboard.core.spans import Line, display_width, strip_control_characters
+from dray.cli.dashboard.core.styled_text import Line, display_width, strip_control_characters
 from dray.cli.tui.core.commands import (
     COMMANDS,
     find_commands,

@@ -11,7 +11,7 @@ from dray.cli.dashboard.core.graphs import GraphPage
 from dray.cli.dashboard.core.lists import summarize_service_state
 from dray.cli.dashboard.core.locations import TEXT_PAGES, PageKind, PageLocation
 from dray.cli.dashboard.core.pages import ListPage, Page, TextPage
-from dray.cli.dashboard.core.spans import Tone, strip_control_characters
+from dray.cli.dashboard.core.styled_text import Tone, strip_control_characters
 from dray.cli.dashboard.core.usage import Usage, UsageSamples, current_usage, service_key
 from dray.cli.tui.core.effects import Effect
 from dray.model import ServiceKey

@@ -16,8 +16,8 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode
 from dray.cli.views.log_lines import LogLineFormatter
 from dray.cli.workflows.foreground.core import AbortPolicy
+from dray.cli.workflows.foreground.exit_mode_overrides import adapt_project
 from dray.cli.workflows.foreground.output import LogPrinter
-from dray.cli.workflows.foreground.overrides import adapt_project
 from dray.cli.workflows.services.stop import stop_services
 from dray.cli.workflows.wait.exited import ExitPoller, fetch_tasks
 from dray.deploy.rollout.exits import ContainerExit, has_ended, list_ended_services

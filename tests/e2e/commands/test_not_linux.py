@@ -9,7 +9,7 @@ import pytest
 
 from tests.e2e.cluster import Cluster
 from tests.lab.bundle import find_python
-from tests.support import not_linux
+from tests.support import run_as_on_macos
 
 COMPOSE: Final = """
 name: shop
@@ -27,7 +27,7 @@ def test_a_project_is_deployed_inspected_and_removed(cluster: Cluster, tmp_path:
     (tmp_path / "page.txt").write_text("hello")
 
     def dray(command: str) -> str:
-        arguments = [find_python(), not_linux.__file__, *command.split()]
+        arguments = [find_python(), run_as_on_macos.__file__, *command.split()]
         host = cluster.lab.host(1)
         return host.exec(arguments, timeout_s=120, environment=cluster.access, cwd=tmp_path).stdout
 

@@ -6,7 +6,7 @@ import pytest
 
 from dray.model import MemberState
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
-from tests.simulation.gossip.large import large_cluster
+from tests.simulation.gossip.large_cluster import large_cluster
 
 
 def states(cluster: GossipCluster, name: str) -> set[MemberState | None]:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.simulation.gossip.script import run_text
+from tests.simulation.gossip.scenario_language import run_text
 
 SCENARIOS = sorted((Path(__file__).parent / "scenarios").glob("*.txt"))
 

@@ -30,7 +30,7 @@ from dray.views import BackupCredentials, BackupTargetSpec
 from tests.simulation.replication import faults
 from tests.simulation.replication.pool import Pool
 from tests.simulation.replication.world import World
-from tests.simulation.scheduler.loop import UNIX_AT_START_S
+from tests.simulation.scheduler.virtual_time_loop import UNIX_AT_START_S
 from tests.support.builders import PROJECT, a_container, a_key, a_service
 
 OUTAGE_S = 20.0  # long enough for a failover

@@ -6,7 +6,7 @@ from dray.model import Autoscale, ServiceExtensions, ServiceKey
 from dray.scheduler.planning.scaling.replicas import SCALE_DOWN_WINDOW_S
 from dray.scheduler.store.core.keys import scaling_key
 from dray.scheduler.store.core.records import ScalingVerdict
-from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
+from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
 from tests.support.builders import a_service, reserving
 

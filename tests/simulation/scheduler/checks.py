@@ -33,10 +33,10 @@ from dray.scheduler.store.core.keys import KeyKind, parse_key
 from dray.scheduler.store.core.records import CronVerdict, JobVerdict, MovesRecord, VolumePin
 from dray.scheduler.store.core.subnets import subnet_number
 from dray.scheduler.store.interface import Committed, Item, Put, Txn
-from tests.simulation.scheduler.gaps import Gaps
+from tests.simulation.scheduler.job_tick_checks import TickChecks
 from tests.simulation.scheduler.node import Daemon, SimNode
 from tests.simulation.scheduler.singletons import SINGLETON
-from tests.simulation.scheduler.ticks import TickChecks
+from tests.simulation.scheduler.slot_downtime import Gaps
 
 if TYPE_CHECKING:
     from tests.simulation.scheduler.world import SchedulerWorld

@@ -30,8 +30,8 @@ from dray.scheduler.store.core.records import ContentRecord
 from dray.scheduler.store.interface import Committed, Txn
 from dray.scheduler.store.mirror import StoreCache
 from dray.views import RoundStatus
-from tests.simulation.scheduler.loop import InlineExecutor, LoopClock, VirtualLoop
 from tests.simulation.scheduler.store import Gate, SimStore, Way
+from tests.simulation.scheduler.virtual_time_loop import InlineExecutor, LoopClock, VirtualLoop
 from tests.support.fakes.images import PresentImages
 from tests.support.fakes.store import MemoryData
 

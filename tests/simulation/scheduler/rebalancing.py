@@ -11,7 +11,7 @@ from dray.scheduler.store.core.codec import encode
 from dray.scheduler.store.core.records import MovesRecord, RebalancingRecord
 from dray.scheduler.store.interface import Put, Txn
 from dray.views import RebalanceSettings
-from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
+from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
 from tests.support.builders import a_service, reserving
 

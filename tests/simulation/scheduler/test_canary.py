@@ -11,7 +11,7 @@ from dray.model import Canary, ServiceExtensions, ServiceKey
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.views import RolloutState
-from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
+from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
 
 WEB = ServiceKey("shop", "web")

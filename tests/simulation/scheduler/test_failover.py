@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
 from tests.simulation.scheduler.node import SimNode
+from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
 
 CUT_AT_S = 15.0

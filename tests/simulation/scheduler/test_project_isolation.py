@@ -18,7 +18,7 @@ from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.core.records import EventBatch
 from dray.scheduler.store.interface import Put, Txn
-from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
+from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
 from tests.support.builders import a_key, a_record, a_service, reserving
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.scheduler.losses import compare_losses
+from tests.simulation.scheduler.risk_predictions import compare_losses
 
 
 @pytest.mark.parametrize("number", [0, 1, 16, 243, 453])

@@ -24,7 +24,7 @@ from dray.scheduler.store.core.keys import CLUSTER_KEY, DEPUTY_LEASES_PREFIX, LE
 from dray.scheduler.store.core.records import LeaderRecord
 from dray.scheduler.store.interface import Compare, CompareField, Put, Txn
 from dray.scheduler.store.mirror import StoreCache
-from tests.simulation.scheduler.loop import LoopClock, run_virtual
+from tests.simulation.scheduler.virtual_time_loop import LoopClock, run_virtual
 from tests.support.builders import CLUSTER_ID, a_slot, an_id, node_id, task_id
 from tests.support.fakes.store import CommitFault, MemoryData, MemoryStore
 

@@ -20,8 +20,8 @@ from tests.tools.manual import (
     man,
     metrics,
     roles,
-    screen,
     settings,
+    tui_keys,
     xdray,
 )
 
@@ -41,7 +41,7 @@ TABLES: Final[Mapping[str, Callable[[], str]]] = {
     "metrics.containers": metrics.list_container_metrics,
     "metrics.node": metrics.list_node_metrics,
     "metrics.scheduler": metrics.list_scheduler_metrics,
-    "screen.keys": screen.keys,
+    "screen.keys": tui_keys.keys,
     "security.calls": roles.calls,
     "settings.command": settings.of_command,
     "settings.node": settings.of_node,

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from benchmarks.scheduler.fleet import real_node
-from benchmarks.scheduler.fleet.census import Census
+from benchmarks.scheduler.fleet.container_counts import Census
+from benchmarks.scheduler.fleet.results_table import TITLES
 from benchmarks.scheduler.fleet.scenarios import Run
 from benchmarks.scheduler.fleet.simulated_nodes import list_witnessed
-from benchmarks.scheduler.fleet.table import TITLES
 from dray.node.gossip.core.config import SwimParameters
 
 

@@ -9,12 +9,12 @@ import numpy as np
 import pytest
 
 from benchmarks.scheduler.placement.__main__ import main
-from benchmarks.scheduler.placement.fgd import FgdPolicy
+from benchmarks.scheduler.placement.fragmentation_gradient_descent import FgdPolicy
 from benchmarks.scheduler.placement.gpu_upper_bound import most_allocated_percent
 from benchmarks.scheduler.placement.policies import POLICIES
-from benchmarks.scheduler.placement.rounds import measure_rounds
+from benchmarks.scheduler.placement.results_table import markdown_table
 from benchmarks.scheduler.placement.simulate import Simulation, fill, open_on_demand, smallest_fleet
-from benchmarks.scheduler.placement.table import markdown_table
+from benchmarks.scheduler.placement.trace_in_rounds import measure_rounds
 from benchmarks.scheduler.placement.workload import (
     Kind,
     NodeColumns,

@@ -21,8 +21,8 @@ from dray.cli.base import connection as session
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError, exit_code_of
 from dray.cli.base.settings import CliSettings
+from dray.cli.parser.aliases import expand_aliases
 from dray.cli.parser.builder import build_parser, import_command
-from dray.cli.parser.spellings import expand_aliases
 from dray.cli.parser.tree import VERBS
 from dray.client import Client
 from dray.errors import (
@@ -288,7 +288,7 @@ def _dray(*arguments: str, **options: object) -> subprocess.CompletedProcess[str
     )
 
 
-def test_a_closed_pipe_is_no_error() -> None:
+def test_a_closed_pipe_exits_silently() -> None:
     """When the reader has gone, nothing is said, and the status is that of SIGPIPE."""
     read_end, write_end = os.pipe()
     os.close(read_end)

@@ -9,20 +9,20 @@ import json
 from pathlib import Path
 from typing import Any, Final
 
-from tests.compatibility import surface
+from tests.compatibility import public_api_surface
 
 KEPT: Final = Path(__file__).with_name("offered.json")
 
 
 def offered() -> dict[str, Any]:
     """Return what programs and scripts may use today."""
-    return {"commands": surface.command_line(), "library": surface.library()}
+    return {"commands": public_api_surface.command_line(), "library": public_api_surface.library()}
 
 
 def test_every_recorded_function_and_flag_still_exists() -> None:
     """Every function, argument, verb and flag that was noted is there, and called as then."""
     kept = json.loads(KEPT.read_text("utf-8"))
-    assert list(surface.missing(kept, json.loads(json.dumps(offered())))) == []
+    assert list(public_api_surface.missing(kept, json.loads(json.dumps(offered())))) == []
 
 
 if __name__ == "__main__":

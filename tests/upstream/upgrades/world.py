@@ -23,10 +23,10 @@ from benchmarks.soak.images import build_archives
 from dray.bundle.archive import unpack_bundle
 from dray.bundle.manifest import MANIFEST_NAME, BundleFile, archive_name, render_manifest
 from dray.cluster.node_messages import GRANT_S
-from tests.vms import root
+from tests.vms import root_filesystem
 from tests.vms.clock import Clock
-from tests.vms.contained import Contained
 from tests.vms.network import Network
+from tests.vms.shared_kernel_machine import Contained
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -39,7 +39,7 @@ FIRST_NUMBER: Final = 11  # beside those of `./dev.sh machines`
 INSTALL: Final = f"""
 rm -rf /opt/dray
 python3 -m venv /opt/dray
-/opt/dray/bin/pip install -q '{root.CHECKOUT}[all]'
+/opt/dray/bin/pip install -q '{root_filesystem.CHECKOUT}[all]'
 ln -sf /opt/dray/bin/dray /usr/local/bin/
 systemctl -q disable etcd
 """
@@ -57,22 +57,24 @@ while True:
 """
 
 
-class OldRoot(root.PipRoot):
+class OldRoot(root_filesystem.PipRoot):
     """A server with Docker, Debian's etcd, and the old commit."""
 
     def __init__(self) -> None:
-        root.Root.__init__(self, "trixie", root.PIP_PACKAGES, OLD_COMMIT, INSTALL)
+        root_filesystem.Root.__init__(
+            self, "trixie", root_filesystem.PIP_PACKAGES, OLD_COMMIT, INSTALL
+        )
 
     def _update(self) -> None:
         if (self.path / "opt/dray/bin/dray").exists():
             return
-        checkout = self.path / root.CHECKOUT.lstrip("/")
+        checkout = self.path / root_filesystem.CHECKOUT.lstrip("/")
         shutil.rmtree(checkout, ignore_errors=True)
         checkout.mkdir(parents=True)
-        archive = subprocess.check_output(["git", "archive", OLD_COMMIT], cwd=root.TOP)
+        archive = subprocess.check_output(["git", "archive", OLD_COMMIT], cwd=root_filesystem.TOP)
         subprocess.run(["tar", "-x", "-C", checkout], input=archive, check=True)
         self._put_wheels()
-        root._run_inside(self.path, ["sh", "-ec", INSTALL])
+        root_filesystem._run_inside(self.path, ["sh", "-ec", INSTALL])
 
 
 class OwnNetwork(Network):
@@ -112,7 +114,7 @@ class World:
             machine.boot()
         with ThreadPoolExecutor() as pool:
             list(pool.map(Contained.wait_until_up, self.machines))
-            load = f"docker load -q <{root.IMAGES_FILE}"
+            load = f"docker load -q <{root_filesystem.IMAGES_FILE}"
             list(pool.map(lambda number: self.on(number + 1, load), range(len(self.machines))))
 
     def down(self) -> None:

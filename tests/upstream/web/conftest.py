@@ -8,7 +8,9 @@ from playwright.sync_api import expect
 from tests.upstream.web.browser import TIMEOUT_MS
 
 expect.set_options(timeout=TIMEOUT_MS)
-pytest.register_assert_rewrite("tests.upstream.web.steps", "tests.upstream.web.team")
+pytest.register_assert_rewrite(
+    "tests.upstream.web.steps", "tests.upstream.web.shared_dashboard_cluster"
+)
 
 
 @pytest.fixture(autouse=True)

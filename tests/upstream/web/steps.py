@@ -9,7 +9,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.upstream.web.browser import MARKUP, SCREENSHOTS, find_serious_violations
-from tests.upstream.web.team import CRASH_LINE, DESKTOP, PHONE, SECRET
+from tests.upstream.web.shared_dashboard_cluster import CRASH_LINE, DESKTOP, PHONE, SECRET
 
 WEB, DATA = "project=shop&service=web", "/volume?project=shop&volume=data"
 PATH_BY_NAME = {

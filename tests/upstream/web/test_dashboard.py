@@ -12,7 +12,7 @@ from tests.e2e.hosts import TOKEN
 from tests.e2e.secure_cluster import joined_cluster_on
 from tests.lab.process import program_environment
 from tests.upstream.web.browser import MARKUP, SCREENSHOTS, chromium, dashboard
-from tests.upstream.web.team import PHONE
+from tests.upstream.web.shared_dashboard_cluster import PHONE
 
 pytestmark = pytest.mark.timeout(900)
 

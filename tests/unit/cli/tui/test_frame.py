@@ -9,7 +9,7 @@ import pytest
 from dray.cli.dashboard.core.lists import ListRow
 from dray.cli.dashboard.core.locations import PageKind
 from dray.cli.dashboard.core.pages import ListPage
-from dray.cli.dashboard.core.spans import display_width
+from dray.cli.dashboard.core.styled_text import display_width
 from dray.cli.tui.core.frame import render_frame
 from dray.cli.tui.core.session import Session
 from dray.model import Event, EventKind, EventLevel

@@ -8,7 +8,7 @@ from typing import Any
 from dray.cli.dashboard.core.cluster import STALE_STATE_TTL_S, ClusterState
 from dray.cli.dashboard.core.locations import PageKind, PageLocation
 from dray.cli.dashboard.core.pages import PAGE_BYTES_MAX, PAGE_LINES_MAX, TextLine, TextPage
-from dray.cli.dashboard.core.spans import (
+from dray.cli.dashboard.core.styled_text import (
     Line,
     Span,
     Tone,

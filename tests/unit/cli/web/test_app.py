@@ -12,7 +12,7 @@ from typing import NamedTuple
 import pytest
 
 from dray.cli.dashboard.core.cluster import ClusterState
-from dray.cli.dashboard.sources import PageDataSources
+from dray.cli.dashboard.page_loaders import PageDataSources
 from dray.cli.web.guard import Tokens
 from dray.cli.web.panels import LOADER_BY_PANEL
 from dray.cli.web.serving import create_app

@@ -8,8 +8,8 @@ import contextlib
 import pytest
 from starlette.websockets import WebSocket
 
-from dray.cli.dashboard.sources import PageDataSources
-from dray.cli.web.caller import SCOPE_KEY, Caller
+from dray.cli.dashboard.page_loaders import PageDataSources
+from dray.cli.web.current_user import SCOPE_KEY, Caller
 from dray.cli.web.shell import QUEUED_INPUTS_MAX, UNACKNOWLEDGED_OUTPUTS_MAX, relay_shell
 from dray.errors import PermissionDenied
 from dray.views import ExecInput, ExecOutput, TaskTarget, TerminalSize

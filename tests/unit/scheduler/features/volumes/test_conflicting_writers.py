@@ -47,7 +47,7 @@ from tests.unit.scheduler.features.volumes.builders import (
     with_extensions,
 )
 from tests.unit.scheduler.features.volumes.writers import PGDATA, db, mount, on
-from tests.unit.scheduler.planning.reconcile import succession
+from tests.unit.scheduler.planning.reconcile import volume_handover
 
 VOLUMES = (
     VolumeSpec("data", "pg"),
@@ -296,7 +296,7 @@ NFS = "{name: pg, driver_opts: {type: nfs, device: ':/pg', o: addr=files}}"
     ("volume", "pin", "condition", "is_started"),
     [
         ("{name: pg}", None, NodeCondition.READY, False),
-        ("{name: pg}", replace(succession.PIN, node_id=node_id(1)), NodeCondition.READY, True),
+        ("{name: pg}", replace(volume_handover.PIN, node_id=node_id(1)), NodeCondition.READY, True),
         (NFS, None, NodeCondition.READY, False),
         (NFS, None, NodeCondition.DOWN, True),
     ],
@@ -305,16 +305,22 @@ def test_a_successor_waits_only_for_a_task_that_can_reach_its_data(
     volume, pin, condition, is_started
 ):
     """Not for one on another node's copy, nor for one on a lost node."""
-    snapshot = succession.deploy({"old": succession.DATA}, {"new": succession.DATA}, volume=volume)
-    planned = succession.plan(snapshot, succession.task_of("old"), pin=pin, condition=condition)
-    assert succession.list_started(planned) == (["new"] if is_started else [])
+    snapshot = volume_handover.deploy(
+        {"old": volume_handover.DATA}, {"new": volume_handover.DATA}, volume=volume
+    )
+    planned = volume_handover.plan(
+        snapshot, volume_handover.task_of("old"), pin=pin, condition=condition
+    )
+    assert volume_handover.list_started(planned) == (["new"] if is_started else [])
 
 
 def test_services_that_swap_their_data_both_stop():
     """Each would otherwise wait for the other."""
-    here, there = succession.DATA, 'image: app, volumes: ["/srv/x:/data"]'
-    snapshot = succession.deploy({"a": here, "b": there}, {"a": there, "b": here})
-    planned = succession.plan(snapshot, succession.task_of("a"), succession.task_of("b", 2))
+    here, there = volume_handover.DATA, 'image: app, volumes: ["/srv/x:/data"]'
+    snapshot = volume_handover.deploy({"a": here, "b": there}, {"a": there, "b": here})
+    planned = volume_handover.plan(
+        snapshot, volume_handover.task_of("a"), volume_handover.task_of("b", 2)
+    )
     moves = {(a.slot.service, a.order) for a in planned.actions if isinstance(a, MoveTask)}
     assert moves == {("a", UpdateOrder.STOP_FIRST), ("b", UpdateOrder.STOP_FIRST)}
 
@@ -322,26 +328,26 @@ def test_services_that_swap_their_data_both_stop():
 @pytest.mark.parametrize(
     ("service", "is_stopping", "is_started"),
     [
-        (succession.DATA, False, True),
-        (succession.DATA, True, False),
-        (succession.POSTGRES, False, False),
+        (volume_handover.DATA, False, True),
+        (volume_handover.DATA, True, False),
+        (volume_handover.POSTGRES, False, False),
     ],
 )
 def test_a_start_first_predecessor_is_waited_for_once_it_stops(service, is_stopping, is_started):
     """A database server always is."""
-    old = f"image: app, {succession.START_FIRST}"
-    snapshot = succession.deploy({"old": service}, {"old": old, "new": service})
-    planned = succession.plan(snapshot, succession.task_of("old", stop=is_stopping))
-    assert ("new" in succession.list_started(planned)) is is_started
+    old = f"image: app, {volume_handover.START_FIRST}"
+    snapshot = volume_handover.deploy({"old": service}, {"old": old, "new": service})
+    planned = volume_handover.plan(snapshot, volume_handover.task_of("old", stop=is_stopping))
+    assert ("new" in volume_handover.list_started(planned)) is is_started
 
 
 def test_each_replica_waits_only_for_the_writer_of_its_own_volume():
     """The first one starts at once."""
-    replicas = f"{succession.DATA}, deploy: {{replicas: 2}}"
-    snapshot = succession.deploy(
+    replicas = f"{volume_handover.DATA}, deploy: {{replicas: 2}}"
+    snapshot = volume_handover.deploy(
         {"old": replicas}, {"new": replicas}, volume="{name: 'pg{{.Task.Slot}}'}"
     )
-    planned = succession.plan(snapshot, a_task(1, a_slot(2, "old")), pin=None)
+    planned = volume_handover.plan(snapshot, a_task(1, a_slot(2, "old")), pin=None)
     assert [
         a.slot.slot for a in planned.actions if getattr(a, "slot", None) and a.slot.service == "new"
     ] == [1]

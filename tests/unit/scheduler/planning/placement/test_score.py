@@ -18,7 +18,7 @@ from dray.scheduler.planning.placement.score import (
     build_task_mix,
     choose_gpus,
 )
-from tests.support.reference_score import score_rows, value_rows
+from tests.support.reference_packing_score import score_rows, value_rows
 
 UNLIMITED = int(np.iinfo(np.int64).max)
 

@@ -10,7 +10,7 @@ from dray.scheduler.nodes.core.assignment_push import build_assignment_push
 from dray.scheduler.planning.reconcile import StopTask
 from tests.support.builders import a_snapshot, node_id
 from tests.unit.scheduler.commands.cluster import call_as
-from tests.unit.scheduler.planning.reconcile.succession import deploy, plan, task_of
+from tests.unit.scheduler.planning.reconcile.volume_handover import deploy, plan, task_of
 
 CHAIN = {
     "db": "image: a",

@@ -175,7 +175,7 @@ async def test_a_subpath_is_taken_from_the_restored_data(node: Node) -> None:
     assert [m.source for m in node.trial_request.spec.mounts] == [f"{node.restored}/pg"]
 
 
-async def test_a_restored_anonymous_volume_is_mounted(node: Node) -> None:
+async def test_a_backup_check_mounts_a_restored_anonymous_volume(node: Node) -> None:
     """Its name is not in the spec."""
     node.engine.image_volumes[IMAGE] = ("/declared",)
     async with node.run_service():

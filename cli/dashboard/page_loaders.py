@@ -21,7 +21,7 @@ from dray.cli.dashboard.core.lists import (
 )
 from dray.cli.dashboard.core.locations import PageKind, PageLocation
 from dray.cli.dashboard.core.pages import ListPage, Page, TextLine, TextPage
-from dray.cli.dashboard.core.spans import Tone
+from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.changes import DiffView
 from dray.cli.views.details import ExplainView
 from dray.cli.views.ingress import IngressView

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from dray.cli.dashboard.core.lists import Column, ListRow, matches_filter
-from dray.cli.dashboard.core.spans import Tone
+from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.tables import Table
 
 ROWS_MAX: Final = 200  # of one list; a filter finds the others

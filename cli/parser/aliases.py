@@ -98,7 +98,7 @@ def _skip_flags(words: Sequence[str], index: int) -> int:
 
 def raise_unknown_arguments(verb: str, unknown: Sequence[str]) -> NoReturn:
     """Raise a usage error that suggests dray's equivalent of the flags, if it has one."""
-    from dray.cli.parser.equivalents import hint_for_unknown_flags
+    from dray.cli.parser.foreign_command_hints import hint_for_unknown_flags
 
     raise UsageError(
         f"unrecognized arguments: {' '.join(unknown)}", hint=hint_for_unknown_flags(verb, unknown)

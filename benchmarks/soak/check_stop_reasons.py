@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from benchmarks.soak.check_guarantees import EVENT_DELAY_S
 from benchmarks.soak.history import Event, Kind, Operation, Run, Started, TaskRecord
-from benchmarks.soak.promises import EVENT_DELAY_S
 from benchmarks.soak.timeline import (
     PROXY,
     REPLICATED,

@@ -7,8 +7,8 @@ import shlex
 import pytest
 
 from dray.cli.app import main
+from dray.cli.parser.aliases import normalize_spelling
 from dray.cli.parser.builder import action_help_by_name, build_parser, list_examples
-from dray.cli.parser.spellings import normalize_spelling
 from dray.cli.parser.tree import VERB_HELP_GROUPS, VERBS
 
 SHELL_OPERATORS = frozenset("()<>|;&")

@@ -18,7 +18,7 @@ from dray.scheduler.store.etcd.calls import (
     EtcdTimeouts,
     NotApplied,
 )
-from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
+from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 
 
 class Machine:

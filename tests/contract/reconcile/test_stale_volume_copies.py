@@ -187,7 +187,7 @@ def test_a_node_that_joins_again_is_not_used_before_or_after_it_reports_its_old_
     assert nodes_of(world) == {other}
 
 
-def test_a_short_outage_loses_no_data() -> None:
+def test_a_down_node_is_awaited_for_the_volume_loss_grace() -> None:
     """Even with `accept` the node is waited for a while."""
     world = running(service())
     (home,) = nodes_of(world)

@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from tests.vms.cluster import LAPTOP
-from tests.vms.root import IMAGES_FILE
-from tests.vms.story import Story
+from tests.vms.root_filesystem import IMAGES_FILE
+from tests.vms.shared_steps import Story
 
 # The machines reach no registry, so Docker gets the images once it is installed.
 PRELOAD_IMAGES: Final = f"""mkdir -p /etc/systemd/system/docker.service.d && cd "$_"

@@ -12,7 +12,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 from starlette.types import Scope
 
-from dray.cli.web.caller import Caller
+from dray.cli.web.current_user import Caller
 from dray.cli.web.guard import Refusal, Tokens, read_token
 from dray.cluster.web import LOGIN_PATH
 

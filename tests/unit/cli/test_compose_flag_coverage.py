@@ -6,10 +6,11 @@ import re
 
 import pytest
 
-from dray.cli.parser import builder, spellings, tree
-from dray.cli.parser.equivalents import hint_for_unknown_flags, suggest_equivalent
+from dray.cli.parser import aliases as spellings
+from dray.cli.parser import builder, tree
+from dray.cli.parser.foreign_command_hints import hint_for_unknown_flags, suggest_equivalent
+from tests.differential.record_compose_flags import RECORDING
 from tests.differential.scenario import load_scenarios
-from tests.differential.surface import RECORDING
 
 SURFACE = json.loads(RECORDING.read_text())
 GLOBAL_FLAGS = {

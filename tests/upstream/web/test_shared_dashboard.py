@@ -12,7 +12,7 @@ from tests.e2e.cluster import Failed
 from tests.e2e.secure_cluster import joined_cluster_on
 from tests.upstream.web import steps
 from tests.upstream.web.browser import SCREENSHOTS, find_serious_violations
-from tests.upstream.web.team import (
+from tests.upstream.web.shared_dashboard_cluster import (
     BANK,
     CRASH_LINE,
     DESKTOP,

@@ -1,6 +1,6 @@
 """Keep what this release offers and stores, for later ones to be held against.
 
-    python -m tests.compatibility.record FOLDER
+    python -m tests.compatibility.record_release FOLDER
 
 Run it at the commit of the release, as root; the folder is `tests/compatibility/format_N`, or
 `format_N_COMMIT` for a later release of the same format. Its files are never changed afterwards.
@@ -16,8 +16,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
-from tests.compatibility import reading, surface, volumes
-from tests.compatibility.shop import SHOP
+from tests.compatibility import public_api_surface, stored_data_reader, volumes
+from tests.compatibility.sample_project import SHOP
 from tests.e2e.cluster import Cluster, cluster_on
 from tests.lab import Lab
 from tests.lab.etcd import EtcdCluster
@@ -56,7 +56,10 @@ _POOL_RECORDS: Final = ("pool/mount/owners/*", "pool/mount/snapshots/*/*/record.
 def main(folder: Path) -> None:
     """Write all files."""
     folder.mkdir(exist_ok=True)
-    for name, offered in (("library", surface.library()), ("commands", surface.command_line())):
+    for name, offered in (
+        ("library", public_api_surface.library()),
+        ("commands", public_api_surface.command_line()),
+    ):
         modules = (
             f" {json.dumps(module)}: {{\n{_lines(names.items())}\n }}"
             for module, names in sorted(offered.items())
@@ -75,7 +78,7 @@ def main(folder: Path) -> None:
             nodes = [_node(cluster, index) for index in (1, 2)]
     kept = {"store": [[each["key"], each["value"]] for each in stored["kvs"]], "nodes": nodes}
     _write(folder / "stored.json", json.dumps(kept))
-    rows = _lines(reading.read(kept).items())
+    rows = _lines(stored_data_reader.read(kept).items())
     _write(folder / "read.json", f"{{\n{rows}\n}}")
     values = b"".join(base64.b64decode(value) for _, value in kept["store"])
     for path in (scratch, lab.directory, CHECKOUT):

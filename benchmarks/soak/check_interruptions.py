@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from benchmarks.soak.claims import is_failure_explained
+from benchmarks.soak.check_reported_state import is_failure_explained
 from benchmarks.soak.history import Interruption, Kind, Poll, Run
 from benchmarks.soak.plan import FAULT_KINDS
 from benchmarks.soak.timeline import ABSENCES, RECOVERY_S, REPLICATED, Timeline, Violation

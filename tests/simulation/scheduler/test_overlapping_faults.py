@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 
 from dray.model import Availability, ServiceExtensions
-from tests.simulation.scheduler.loop import run_virtual
+from tests.simulation.scheduler.virtual_time_loop import run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
 
 FAULTS_FROM_S = 15.0

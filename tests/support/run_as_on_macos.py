@@ -1,4 +1,4 @@
-"""Runs the `dray` command as on macOS: `python tests/support/not_linux.py ARGUMENT…`.
+"""Runs the `dray` command as on macOS: `python tests/support/run_as_on_macos.py ARGUMENT…`.
 
 Python loses the names that only Linux has, and the daemons' dependencies. /proc, /sys, C
 libraries and Linux's tools are not found.

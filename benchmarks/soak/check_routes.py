@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 
-from benchmarks.soak.claims import ALL_IS_WELL
+from benchmarks.soak.check_reported_state import ALL_IS_WELL
 from benchmarks.soak.history import Command, Report, RouteProbe, Run
 from benchmarks.soak.timeline import RECOVERY_S, REPORT_DELAY_S, SILENCES, Timeline, Violation
 

@@ -51,7 +51,7 @@ def test_a_missing_dependency_names_the_extra(extra: str) -> None:
 def test_all_commands_import_without_linux() -> None:
     """tests/e2e/commands/test_not_linux.py runs the everyday ones."""
     done = run_without_extras(
-        "from tests.support.not_linux import pretend; pretend()\n"
+        "from tests.support.run_as_on_macos import pretend; pretend()\n"
         "import importlib, pkgutil\n"
         "for name in ('dray.cli.commands', 'dray.cli.workflows.remote',"
         " 'dray.client', 'dray.deploy'):\n"

@@ -1,4 +1,7 @@
-"""Records the commands and flags of Compose: `python -m tests.differential.surface PROGRAM`."""
+"""Records the commands and flags of Compose.
+
+Run `python -m tests.differential.record_compose_flags PROGRAM`.
+"""
 
 import json
 import re

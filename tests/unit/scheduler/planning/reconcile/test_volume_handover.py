@@ -14,7 +14,7 @@ from dray.scheduler.planning.reconcile import (
 from dray.scheduler.store.core.snapshot import VolumeKey
 from tests.support.builders import node_id
 from tests.unit.scheduler.commands.cluster import call_as
-from tests.unit.scheduler.planning.reconcile.succession import (
+from tests.unit.scheduler.planning.reconcile.volume_handover import (
     DATA,
     POSTGRES,
     START_FIRST,

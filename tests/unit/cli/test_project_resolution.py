@@ -10,8 +10,8 @@ import pytest
 from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
 from dray.cli.base.targets import project_from_flags, resolve_project
+from dray.cli.parser.aliases import expand_aliases
 from dray.cli.parser.builder import build_parser
-from dray.cli.parser.spellings import expand_aliases
 
 BY_PROJECT = {
     "down": (),

@@ -12,8 +12,8 @@ from typing import Final
 import pytest
 
 from dray.cli.base.exit_status import UsageError
+from dray.cli.parser.aliases import expand_aliases
 from dray.cli.parser.builder import build_parser
-from dray.cli.parser.spellings import expand_aliases
 from dray.cli.parser.tree import NEW_SPELLING_BY_OLD
 from tests.conventions import tree
 

@@ -15,7 +15,7 @@ from typing import Final
 from dray.model import FactKey, MemberState
 from dray.node.gossip.core.interface import LoopLagged, PublishFact
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
-from tests.simulation.gossip.large import large_cluster
+from tests.simulation.gossip.large_cluster import large_cluster
 from tests.simulation.gossip.world import LinkQuality
 
 __all__ = ["SCENES", "scenes"]

@@ -7,7 +7,7 @@ import pytest
 from dray.model import FactKey, MemberState
 from dray.node.gossip.core.interface import PublishFact
 from tests.simulation.gossip.cluster import GossipCluster, node_id_of
-from tests.simulation.gossip.large import large_cluster
+from tests.simulation.gossip.large_cluster import large_cluster
 
 NODES = 1_000
 MINUTE_S = 60.0

@@ -6,7 +6,7 @@ import pytest
 
 from dray.scheduler.planning.scaling.replicas import SCALE_DOWN_WINDOW_S
 from tests.simulation.scheduler.autoscaling import FOLLOWED_S, Scaled, scaled_world
-from tests.simulation.scheduler.loop import VirtualLoop, run_virtual
+from tests.simulation.scheduler.virtual_time_loop import VirtualLoop, run_virtual
 
 
 @pytest.mark.parametrize("number", range(2))

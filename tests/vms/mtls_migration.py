@@ -15,7 +15,7 @@ from tests.vms.cluster import Machines
 from tests.vms.machine import Machine
 from tests.vms.network import address
 from tests.vms.quickstart import on_machine, tokens
-from tests.vms.story import STILL_GOES_ON, Story, Transcript, expect
+from tests.vms.shared_steps import STILL_GOES_ON, Story, Transcript, expect
 
 __all__ = ["Moves"]
 

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from starlette.requests import HTTPConnection
 
-from dray.cli.dashboard.sources import PageDataSources
+from dray.cli.dashboard.page_loaders import PageDataSources
 
 SCOPE_KEY: Final = "dray.caller"
 WEBSOCKET_PROTOCOL: Final = "dray"

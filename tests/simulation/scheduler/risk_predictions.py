@@ -37,8 +37,8 @@ from dray.scheduler.planning.reconcile.inputs.planning_context import PlanningCo
 from dray.scheduler.store.core import keys
 from dray.scheduler.store.core.codec import decode_as, encode
 from dray.scheduler.store.interface import Put
-from tests.simulation.scheduler.loop import UNIX_AT_START_S, run_virtual
 from tests.simulation.scheduler.node import SimNode
+from tests.simulation.scheduler.virtual_time_loop import UNIX_AT_START_S, run_virtual
 from tests.simulation.scheduler.world import SchedulerWorld
 from tests.support.builders import a_container, a_key, a_record, a_service, node_id, reserving
 
