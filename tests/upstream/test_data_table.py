@@ -24,6 +24,7 @@ KEPT = ("kept", "")
 TWO = ("refused", "database server")
 ANONYMOUS = ("announced", "anonymous volume")
 ONLY_COPY = ("refused", "host2")
+DIRECTORY = ("refused", "is a host directory")
 NO_VOLUME = ("refused", "no volume|no node has a volume")
 # In the order in which they happen; the columns are `KINDS`.
 TABLE = {
@@ -34,8 +35,8 @@ TABLE = {
     "rename": (KEPT, KEPT, KEPT, ANONYMOUS, KEPT, KEPT),
     "node_removal": (ONLY_COPY, ONLY_COPY, ONLY_COPY, ONLY_COPY, ONLY_COPY, ONLY_COPY),
     "drain": (KEPT, KEPT, KEPT, ANONYMOUS, KEPT, KEPT),
-    "backup_and_restore": (KEPT, KEPT, ("refused", "external"), ("refused", "data"), KEPT, KEPT),
-    "move": (KEPT, KEPT, NO_VOLUME, NO_VOLUME, NO_VOLUME, NO_VOLUME),
+    "backup_and_restore": (KEPT, KEPT, KEPT, ("refused", "data"), KEPT, KEPT),
+    "move": (KEPT, KEPT, ("refused", "is external"), NO_VOLUME, DIRECTORY, DIRECTORY),
 }
 API_PROGRAM = """
 import asyncio, sys
