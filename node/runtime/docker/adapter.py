@@ -94,9 +94,9 @@ from dray.node.runtime.docker.pull import (
     retry_with_node_login,
 )
 from dray.node.runtime.docker.storage import (
+    MountLister,
     VolumeKeepers,
     find_volume_directory,
-    list_mounts,
     open_volume,
     read_storage,
 )
@@ -191,6 +191,7 @@ class DockerRuntime:
         self._log_defaults = LogDefaults(self._client)
         self._loaded_image_ids: dict[tuple[str, str], str] = {}
         self._layer_index = LayerIndex(self._client)
+        self._mounts = MountLister(self._client)
         self._keepers = VolumeKeepers(self._client)
         self._volume_recreate_lock = asyncio.Lock()  # a volume
         self._unstarted_container_ids: set[str] = set()  # created here and not started yet
@@ -772,7 +773,7 @@ class DockerRuntime:
 
     async def list_mounts(self) -> tuple[ContainerMounts, ...]:
         """Return the mounts of all running or paused containers, sorted by name."""
-        return await list_mounts(self._client)
+        return await self._mounts.list_mounts()
 
     async def read_setup(self, container_id: str) -> ContainerSetup | None:
         """Return what a container runs and mounts, dray's or not; None: it does not exist."""
@@ -792,15 +793,20 @@ class DockerRuntime:
 
     async def list_volumes(self, label: tuple[str, str]) -> tuple[Volume, ...]:
         """Return the volumes with this label and value, sorted by name."""
-        entries = {}
-        for prefix in ("", ADOPTED_LABEL_PREFIX):  # the engine combines label filters with AND
-            filters = json.dumps({"label": [f"{prefix}{label[0]}={label[1]}"]})
-            response = await self._client.call("GET", "/volumes", query={"filters": filters})
-            for found in response.get("Volumes") or ():
-                if not prefix or labelled_volume_name(found["Name"]):
-                    entries[found["Name"]] = found
+        # One request: the engine combines label filters with AND, and cannot follow companions.
+        response = await self._client.call("GET", "/volumes")
+        volumes = {found["Name"]: found for found in response.get("Volumes") or ()}
+        entries = {
+            name: found
+            for name, found in volumes.items()
+            if (labels := found.get("Labels") or {}).get(label[0]) == label[1]
+            or (
+                labelled_volume_name(name)
+                and labels.get(ADOPTED_LABEL_PREFIX + label[0]) == label[1]
+            )
+        }
         for name in set(map(labelled_volume_name, entries)) - {"", *entries}:
-            if (entry := await self._get_or_none(_get_volume_path(name))) is not None:
+            if entry := volumes.get(name) or await self._get_or_none(_get_volume_path(name)):
                 entries[name] = entry
             else:  # removed with `docker volume rm`
                 await self._delete(_get_volume_path(label_volume_name(name)))

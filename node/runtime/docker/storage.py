@@ -100,11 +100,23 @@ async def find_volume_directory(client: EngineClient, name: str) -> str:
     return str(details["Mountpoint"]) if is_in_engine(volume.driver, volume.options) else ""
 
 
-async def list_mounts(client: EngineClient) -> tuple[ContainerMounts, ...]:
-    """Return the mounts of running containers; see `Runtime.list_mounts`."""
-    containers = await client.call("GET", "/containers/json")
-    volumes = await client.call("GET", "/volumes")
-    return parse_container_mounts(containers, volumes.get("Volumes") or ())
+class MountLister:
+    """Lists the mounts of running containers. Those of one container never change."""
+
+    def __init__(self, client: EngineClient) -> None:
+        self._client = client
+        self._names_by_id: dict[str, object] = {}
+        self._mounts: tuple[ContainerMounts, ...] = ()
+
+    async def list_mounts(self) -> tuple[ContainerMounts, ...]:
+        """Return them; see `Runtime.list_mounts`."""
+        containers = await self._client.call("GET", "/containers/json")
+        names_by_id = {entry["Id"]: entry.get("Names") for entry in containers}
+        if names_by_id != self._names_by_id:
+            volumes = await self._client.call("GET", "/volumes")
+            self._mounts = parse_container_mounts(containers, volumes.get("Volumes") or ())
+            self._names_by_id = names_by_id
+        return self._mounts
 
 
 async def _inspect_volume(client: EngineClient, name: str) -> EngineJson:
