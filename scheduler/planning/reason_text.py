@@ -179,6 +179,11 @@ def _describe_data_reason(reason: reasons.DataReason) -> str:
                 f"the data of replica {slot} is on {node}, and the data that all replicas share "
                 f"is on {shared_node}: it cannot run until both are on one node"
             )
+        case reasons.AnonymousDatabaseStays(path):
+            return (
+                f"its database is in an anonymous volume at {path}, which cannot move; "
+                "to start empty on another node, set x-dray.volume_loss: accept"
+            )
         case reasons.NetworkMountMissing():
             return (
                 "its data is on a network file system that no other node has mounted: "

@@ -369,6 +369,13 @@ class ReplicaDataSplit:
 
 
 @dataclass(frozen=True, slots=True)
+class AnonymousDatabaseStays:
+    """On another node, a task would start without the database at this path."""
+
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
 class NetworkMountMissing:
     """No other node has mounted the network file system with the data."""
 
@@ -401,6 +408,7 @@ DataReason: TypeAlias = (
     | DataSplit
     | ReplicaDataSplit
     | NetworkMountMissing
+    | AnonymousDatabaseStays
     | PredecessorWrites
     | SecondServerRefused
 )

@@ -34,6 +34,7 @@ from dray.scheduler.planning.reconcile.actions import (
     VerdictChange,
 )
 from dray.scheduler.planning.reconcile.budget import slots_over_budget
+from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.data.volumes import (
     VolumePinning,
@@ -638,6 +639,12 @@ def _slots_that_must_stay(
         stay, first = stay.union(starting), min(starting)
         node = context.node_name(starting[first])
         plan.add_note(key, reasons.ReplacementStarting(key.service, first, node))
+    for item in (item for items in held.values() for item in items):
+        node_state = context.observed.nodes.get(item.node_id)
+        path = find_anonymous_database(context.snapshot, node_state, item.task.slot)
+        if path and context.is_drained(item.node_id):
+            stay |= {item.task.slot.slot}
+            plan.add_note(key, reasons.AnonymousDatabaseStays(path))
     if base.has_shared_data and _is_stuck_without_network_mount(context, key, spec, held):
         stay = frozenset(wanted)
         plan.add_note(key, reasons.NetworkMountMissing())

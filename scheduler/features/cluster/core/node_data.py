@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from dray.errors import FailedPrecondition
 from dray.model import SlotKey
 from dray.names import NodeId
+from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
 from dray.scheduler.planning.reconcile.data.copies import (
     NodeObservations,
     current_copy,
@@ -72,6 +73,7 @@ def list_drain_warnings(
         _name_anonymous_volume(slot, path)
         for slot, path in _list_anonymous_data(snapshot, nodes, node_id)
         if not list_member_pins(snapshot, slot)
+        if not find_anonymous_database(snapshot, nodes.get(node_id), slot)
     ]
     if names:
         yield (

@@ -25,6 +25,7 @@ from dray.scheduler.features.risks.core.losses import Baseline, plan_loss
 from dray.scheduler.features.risks.core.prediction import predict_risks
 from dray.scheduler.features.risks.core.rehearsal import Steps
 from dray.scheduler.planning.reconcile import service_display_name
+from dray.scheduler.planning.reconcile.data.anonymous_databases import find_anonymous_database
 from dray.scheduler.planning.reconcile.data.member_sets import find_set
 from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import list_down_members
@@ -91,6 +92,9 @@ def _list_unfinished_moves(
             kind = base.snapshot.services[slot.service_key].spec.mode.kind
             is_ending = kind in JOB_KINDS or kind in GLOBAL_KINDS
             is_moving = slot in movable and not base.list_pins(slot)
+            is_moving &= not find_anonymous_database(
+                base.snapshot, base.context.node_observation(node_id), slot
+            )
             if is_ending or is_moving or base.is_serving_without(slot, nodes):
                 slots.append(slot)
         busy.update(service_display_name(slot.service_key) for slot in slots)
