@@ -164,11 +164,13 @@ class ExpectedPorts:
         listening: The ports that all its servers listened on, ascending.
         startup_s: How long the fastest of them needed to start.
         allows_standby: Some replicas do not listen while another one does.
+        published: The published ports that led to one of `listening`, ascending.
     """
 
     listening: tuple[int, ...] = ()
     startup_s: float = 0.0
     allows_standby: bool = False
+    published: tuple[int, ...] = ()
 
     @property
     def standby_after_s(self) -> float:

@@ -13,10 +13,11 @@ _RANGE_PORTS_MAX: Final = 256  # longer ranges are for ports that are opened on 
 
 @dataclass(frozen=True, slots=True)
 class Listeners:
-    """The ports that others can connect to, and those that are bound to a loopback address."""
+    """The ports that others can connect to over IPv4, and those that are bound elsewhere."""
 
     public: frozenset[int] = frozenset()
     loopback: frozenset[int] = frozenset()
+    ipv6_only: frozenset[int] = frozenset()
 
 
 def parse_tcp_ports(entries: Iterable[str]) -> frozenset[int]:

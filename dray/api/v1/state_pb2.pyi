@@ -734,6 +734,7 @@ class ExpectedPorts(_message.Message):
     LISTENING_FIELD_NUMBER: _builtins.int
     STARTUP_S_FIELD_NUMBER: _builtins.int
     ALLOWS_STANDBY_FIELD_NUMBER: _builtins.int
+    PUBLISHED_FIELD_NUMBER: _builtins.int
     startup_s: _builtins.float
     """How long the fastest of them needed to start, seconds."""
     allows_standby: _builtins.bool
@@ -742,16 +743,21 @@ class ExpectedPorts(_message.Message):
     def listening(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """The ports that all its servers listened on, ascending; at most 64."""
 
+    @_builtins.property
+    def published(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The published ports that led to one of `listening`, ascending; at most 64."""
+
     def __init__(
         self,
         *,
         listening: _abc.Iterable[_builtins.int] | None = ...,
         startup_s: _builtins.float = ...,
         allows_standby: _builtins.bool = ...,
+        published: _abc.Iterable[_builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_standby", b"allows_standby", "listening", b"listening", "startup_s", b"startup_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allows_standby", b"allows_standby", "listening", b"listening", "published", b"published", "startup_s", b"startup_s"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

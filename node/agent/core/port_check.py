@@ -16,6 +16,7 @@ from dray.model import PORT_TIMEOUT_S, Health, PortProtocol, TaskPorts, TaskSpec
 from dray.node.core.listeners import Listeners, parse_tcp_ports
 
 WRONG_PORT_TIMEOUT_S: Final = 60.0  # for a container that seems to be up, but on other ports
+SETUP_TIMEOUT_S: Final = 240.0  # many images set themselves up on localhost at their first start
 OPENING_PERIOD_S: Final = 60.0  # after it became a server; later ports are opened on demand
 REOPEN_GRACE_S: Final = 1.0  # some servers close their socket briefly for a reload
 _EPHEMERAL_PORT_MIN: Final = 32_768  # Linux picks ports from here on at random
@@ -107,6 +108,11 @@ def check_ports(before: PortCheck, entry: TaskSpecEntry, seen: PortObservation) 
     opened = {p for p in seen.listeners.public if p < _EPHEMERAL_PORT_MIN or p in declared}
     # An image still exposes its default port after the file has moved the server to another one.
     inherited = known & (file_ports if opened & file_ports - known else declared)
+    inherited |= {  # a published port that worked must go on working, wherever it leads now
+        port.target
+        for port in entry.ports
+        if port.protocol is PortProtocol.TCP and port.published in entry.expected_ports.published
+    }
     if before.has_served and opened & inherited:  # it may close a port that it has done with
         inherited = frozenset()
     needed = frozenset() if seen.has_health_check else inherited.union(entry.route_ports)
@@ -117,16 +123,25 @@ def check_ports(before: PortCheck, entry: TaskSpecEntry, seen: PortObservation) 
         return before
     report = TaskPorts(_limit_ports(opened), _limit_ports(missing))
     loopback = missing & seen.listeners.loopback
-    seems_up = before.has_served or loopback or opened - known or (known and known <= opened)
+    ipv6_only = missing & seen.listeners.ipv6_only
+    if (
+        before.has_served
+        or ipv6_only
+        or opened - known
+        or (known and (loopback or known <= opened))
+    ):
+        timeout_s = WRONG_PORT_TIMEOUT_S
+    else:
+        timeout_s = SETUP_TIMEOUT_S if loopback else PORT_TIMEOUT_S
     if entry.expected_ports.allows_standby and seen.age_s >= entry.expected_ports.standby_after_s:
         status = PortStatus.STANDBY
-    elif seen.unchanged_s >= (WRONG_PORT_TIMEOUT_S if seems_up else PORT_TIMEOUT_S) or (
+    elif seen.unchanged_s >= timeout_s or (
         before.status is PortStatus.FAILED and before.report == report
     ):
         status = PortStatus.FAILED
     else:
         status = PortStatus.WAITING
-    reason = _describe_missing_ports(status, missing, opened, loopback)
+    reason = _describe_missing_ports(status, missing, opened, seen.listeners)
     return replace(before, status=status, reason=reason, report=report)
 
 
@@ -157,13 +172,15 @@ def _limit_ports(ports: Iterable[int]) -> tuple[int, ...]:
 
 
 def _describe_missing_ports(
-    status: PortStatus, missing: Set[int], opened: Set[int], loopback: Set[int]
+    status: PortStatus, missing: Set[int], opened: Set[int], listeners: Listeners
 ) -> str:
     ports = _format_ports(missing)
     if status is PortStatus.STANDBY:
         return f"it gets no traffic: it does not listen on {ports}, while another replica does"
-    if loopback:
+    if loopback := missing & listeners.loopback:
         instead = f"it listens on {_format_ports(loopback)} of localhost only, not of 0.0.0.0"
+    elif ipv6_only := missing & listeners.ipv6_only:
+        instead = f"it listens on {_format_ports(ipv6_only)} with IPv6 only, not on 0.0.0.0"
     else:
         instead = f"it listens on {_format_ports(opened) if opened else 'no port'}"
     problem = "waits for it to listen" if status is PortStatus.WAITING else "it does not listen"

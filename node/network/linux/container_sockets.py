@@ -32,6 +32,8 @@ _SOCK_DIAG_BY_FAMILY: Final = 20
 _LISTEN_STATE_MASK: Final = 1 << 10
 _ESTABLISHED_STATE_MASK: Final = 1 << 1
 _INET_DIAG_INFO: Final = 2
+_INET_DIAG_SKV6ONLY: Final = 11
+_ANY_IPV6_ONLY: Final = b"\xff" * 16  # stands for `::` with IPV6_V6ONLY; no socket can bind it
 _REQUEST: Final = struct.Struct("=BBBxI48x")  # inet_diag_req_v2: family, protocol, ext, states
 _RESPONSE: Final = struct.Struct("!4xH2x16s")  # inet_diag_msg: local port, local address
 _CONNECTION_ADDRESSES: Final = struct.Struct("!4xH2x16s16s")  # the same, and the remote address
@@ -92,7 +94,8 @@ def listening_ports(pid: int) -> tuple[int, ...]:
     Raises:
         Unavailable: The process has ended.
     """
-    return tuple(sorted(read_listeners(pid).public))
+    listeners = read_listeners(pid)
+    return tuple(sorted(listeners.public | listeners.ipv6_only))
 
 
 class SocketProbe:
@@ -124,8 +127,19 @@ def read_listeners(pid: int) -> Listeners:
         listeners = list_tcp_listeners(pid)
     except OSError:  # /proc is slower, but needs no kernel module
         listeners = _parse_listeners(_read_tcp_tables(pid))
-    public = frozenset(port for address, port in listeners if not _is_loopback(address))
-    return Listeners(public, frozenset(port for _, port in listeners) - public)
+    external = [(address, port) for address, port in listeners if not _is_loopback(address)]
+    ports = frozenset(port for _, port in external)
+    public = frozenset(port for address, port in external if _accepts_ipv4(address))
+    return Listeners(public, frozenset(port for _, port in listeners) - ports, ports - public)
+
+
+def _accepts_ipv4(packed: bytes) -> bool:
+    address = ipaddress.ip_address(packed)
+    return (
+        isinstance(address, ipaddress.IPv4Address)
+        or address.is_unspecified
+        or bool(address.ipv4_mapped)
+    )
 
 
 def _parse_listeners(tables: Iterable[str]) -> list[tuple[bytes, int]]:
@@ -202,12 +216,17 @@ def list_tcp_listeners(pid: int) -> list[tuple[bytes, int]]:
     with open_socket_beside_process(pid, *kind) as netlink:
         netlink.settimeout(_TIMEOUT_S)
         return [
-            (address[:address_bytes], port)
+            _parse_listener(body, address_bytes)
             for family, address_bytes in _ADDRESS_BYTES_BY_FAMILY.items()
-            for port, address in map(
-                _RESPONSE.unpack_from, _dump(netlink, family, _LISTEN_STATE_MASK)
-            )
+            for body in _dump(netlink, family, _LISTEN_STATE_MASK)
         ]
+
+
+def _parse_listener(body: bytes, address_bytes: int) -> tuple[bytes, int]:
+    port, address = _RESPONSE.unpack_from(body)
+    attributes = parse_attributes(body[_CONNECTION_QUEUES.size :])
+    is_ipv6_only = any(get_attribute_value(attributes, _INET_DIAG_SKV6ONLY))
+    return (_ANY_IPV6_ONLY if is_ipv6_only and not any(address) else address[:address_bytes]), port
 
 
 def list_tcp_connections(pid: int) -> list[EstablishedSocket]:

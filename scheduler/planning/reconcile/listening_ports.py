@@ -16,6 +16,7 @@ from dray.model import (
     AttemptReport,
     ExpectedPorts,
     NetworkMode,
+    PortProtocol,
     ServiceKey,
     ServiceSpec,
     TaskPorts,
@@ -115,7 +116,14 @@ def _observe_ports(
     reports = [task.ports for task in servers if task.item.task.slot.service_key == key]
     if reports and not (stored and is_changing):
         common = set(reports[0].listening).intersection(*(ports.listening for ports in reports))
-        expected = replace(expected, listening=tuple(sorted(common)))
+        record = context.snapshot.service_revision(key, servers[0].item.task.service_revision)
+        ports = (p for p in (record.spec.ports if record else ()) if p.protocol is PortProtocol.TCP)
+        published = {port.target: port.published for port in ports if port.target in common}
+        expected = replace(
+            expected,
+            listening=tuple(sorted(common)),
+            published=tuple(sorted(filter(None, published.values()))),
+        )
     startup_s = min(task.ports.startup_s for task in servers)
     if not (stored and is_changing) and abs(startup_s - expected.startup_s) > _STARTUP_TOLERANCE_S:
         expected = replace(expected, startup_s=startup_s)

@@ -211,7 +211,7 @@ def _rollout_status_of_slot(
         or any(context.is_task_serving(item) for item in new)
         or any(attempt.is_asleep for attempt in attempts),
         bool(failed),
-        next((attempt.reason for attempt in failed if attempt.reason), ""),
+        next(filter(None, map(_describe_failure, failed)), ""),
         any(attempt.state is AttemptState.REJECTED for attempt in failed),
         needs_repair=has_budget
         and not new
@@ -222,7 +222,22 @@ def _rollout_status_of_slot(
             for attempt in attempts
         ),
         has_data=any(_has_slot_data(context, item) for item in new),
+        is_primary=bool(old) and _is_active_replica(context, live[0]),
     )
+
+
+def _is_active_replica(context: PlanningContext, item: AssignedTask) -> bool:
+    """Return whether a task listens while others stand by; replacing it last saves a failover."""
+    verdict = context.snapshot.port_verdicts.get(item.task.slot.service_key)
+    attempt = context.latest_attempt(item) if verdict and verdict.has_standbys else None
+    return attempt is not None and attempt.ports is not None and attempt.ports.is_server
+
+
+def _describe_failure(attempt: AttemptReport) -> str:
+    """Return why a new task has failed, also if its next attempt is reported already."""
+    if attempt.short_runs_s and (attempt.awaits_ports or not attempt.reason):
+        return f"it exited after {attempt.short_runs_s[-1]:.0f} s (`dray ps -a` shows why)"
+    return attempt.reason
 
 
 def _has_attempt_failed(attempt: AttemptReport, *, may_pause: bool) -> bool:

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from dray.model import PORT_TIMEOUT_S, AttemptState, ExpectedPorts, Health
+from dray.model import PORT_TIMEOUT_S, AttemptState, ExpectedPorts, Health, PublishedPort
 from dray.node.agent.core.port_check import (
     FIRST_CHECK,
     WRONG_PORT_TIMEOUT_S,
@@ -24,10 +24,15 @@ def check(opened=(), *, before=FIRST_CHECK, known=(), image=(), after_s=2.0, **o
     entry = replace(
         entry,
         template=replace(entry.template, expose=options.get("expose", ())),
+        ports=options.get("ports", ()),
         route_ports=options.get("routes", ()),
-        expected_ports=ExpectedPorts(known, allows_standby=options.get("standby", False)),
+        expected_ports=ExpectedPorts(
+            known, allows_standby=options.get("standby", False), published=(8015,)
+        ),
     )
-    listeners = Listeners(frozenset(opened), frozenset(options.get("loopback", ())))
+    listeners = Listeners(
+        frozenset(opened), *(frozenset(options.get(key, ())) for key in ("loopback", "ipv6_only"))
+    )
     is_checked = options.get("has_health_check", False)
     return check_ports(
         before, entry, PortObservation(listeners, frozenset(image), after_s, after_s, is_checked)
@@ -67,7 +72,11 @@ def test_a_container_serves_only_once_a_needed_port_is_open(case):
 
 @pytest.mark.parametrize(
     ("case", "text"),
-    [({"opened": (8080,)}, "listens on port 8080"), ({"loopback": (80,)}, "localhost only")],
+    [
+        ({"opened": (8080,)}, "listens on port 8080"),
+        ({"loopback": (80,), "known": (80,)}, "localhost only"),
+        ({"ipv6_only": (80,)}, "IPv6 only"),
+    ],
 )
 def test_a_wrong_port_or_address_fails_early_and_is_named(case, text):
     """The program is up, so waiting longer would not help."""
@@ -80,6 +89,19 @@ def test_a_port_that_the_predecessor_had_too_does_not_shorten_a_slow_start():
     """A JVM opens its management port long before it serves."""
     result = check((9010, 40_000), routes=(80,), known=(80, 9010), after_s=600)
     assert result.status is PortStatus.WAITING
+
+
+def test_a_published_port_that_worked_needs_its_new_target():
+    """A typo in `ports` fails the update."""
+    result = check(
+        (80,), known=(80,), ports=(PublishedPort(target=81, published=8015),), after_s=60
+    )
+    assert (result.status, result.report.missing) == (PortStatus.FAILED, (81,))
+
+
+def test_a_first_start_may_set_itself_up_on_localhost():
+    """Database images do."""
+    assert check(routes=(80,), loopback=(80,), after_s=200).status is PortStatus.WAITING
 
 
 def test_a_standby_gets_no_traffic_but_is_reported_as_running():

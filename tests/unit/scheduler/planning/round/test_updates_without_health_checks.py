@@ -6,6 +6,7 @@ import pytest
 
 from dray.model import (
     AttemptState,
+    Availability,
     Mount,
     MountKind,
     NodeCondition,
@@ -14,6 +15,7 @@ from dray.model import (
     ServiceExtensions,
     TaskUsage,
     UpdatePolicy,
+    VolumeLoss,
 )
 from dray.node.agent.core.port_check import PortObservation, check_ports
 from dray.node.agent.core.task import TaskState, build_attempt_report
@@ -57,6 +59,10 @@ class PlainService(Leader):
                 replace(self.spec, task=replace(self.spec.task, force=revision)), revision=revision
             )
         )
+        return self.run(duration_s)
+
+    def run(self, duration_s):
+        """Let time pass, and return the state of the rollout."""
         for _ in range(round(duration_s / STEP_S)):
             self.now_s += STEP_S
             self._plan({task.task_id: self._report(task) for task in self.tasks()})
@@ -174,6 +180,18 @@ def test_the_old_task_stops_first_where_two_could_do_harm(options):
     service = PlainService(**{"program": listen_after(0), **options})
     assert service.deploy(service.programs[1], 15) is RolloutState.COMPLETED
     assert max(service.task_counts) == 1
+
+
+@pytest.mark.parametrize(("loss", "stays"), [(VolumeLoss.WAIT, True), (VolumeLoss.ACCEPT, False)])
+def test_a_drain_moves_a_database_in_an_anonymous_volume_only_if_its_loss_is_accepted(loss, stays):
+    """It would start empty."""
+    node = {"anonymous_databases": frozenset({(a_slot(), "/data")})}
+    service = PlainService(listen_after(0), node=node, dray=ServiceExtensions(volume_loss=loss))
+    (home,), nodes = service.homes("web"), dict(service.snapshot.nodes)
+    nodes[home] = replace(nodes[home], availability=Availability.DRAIN)
+    service.snapshot = replace(service.snapshot, nodes=nodes)
+    service.run(5)
+    assert (list(service.homes("web")) == [home]) is stays
 
 
 def test_standbys_that_wait_for_a_lock_do_not_hold_up_an_update():
