@@ -72,6 +72,7 @@ _FENCE: Final = "\0dray.node.fence.process\0"
 _DRAY_PROCESS: Final = r"\0-m\0dray\.|^[^\0]*\b(etcd|restic)\0"
 _BACKUP_ID: Final = re.compile(r": backup ([0-9a-f]{8}) ")
 _METRICS_PORTS: Final = {"scheduler": 7402, "node": 7403}
+_ON_PLAIN_VOLUME: Final = "db"  # a directory is neither moved nor listed with its operation
 # What cannot run beside a successor, and so stops when its node is drained.
 _STOPPED_BY_DRAIN: Final = (*STATEFUL, REPLICATED, SINGLETON, PROXY)
 _DEFECTS: Final = (
@@ -284,7 +285,7 @@ class Operator:
         self.is_deployed &= not command.exit_code
 
     def _move_volume(self, action: Action) -> None:
-        service = action.rng.choice(STATEFUL)
+        service = _ON_PLAIN_VOLUME
         volume = VOLUMES[service]
         candidates = [host for host in self._cluster.hosts if not _has_volume(host, volume)]
         with self._reserve(action.rng.sample(candidates, len(candidates))) as target:
@@ -567,7 +568,7 @@ class Operator:
 
     def _interrupt_move(self, action: Action) -> None:
         """Move the replicated volume with its service, or a plain one whose service is stopped."""
-        service = action.rng.choice([*STATEFUL, REPLICATED, REPLICATED])
+        service = action.rng.choice([_ON_PLAIN_VOLUME, REPLICATED])
         volume, is_plain = VOLUMES[service], service in STATEFUL
         candidates = [host for host in self._cluster.hosts if not _has_volume(host, volume)]
         with self._reserve(action.rng.sample(candidates, len(candidates))) as target:
@@ -588,7 +589,7 @@ class Operator:
             self._start(action, service, target.name if has_moved else "")
 
     def _interrupt_backup(self, action: Action) -> None:
-        volume = action.fields["detail"] = VOLUMES[action.rng.choice(STATEFUL)]
+        volume = action.fields["detail"] = VOLUMES[_ON_PLAIN_VOLUME]
         before = list_volumes(self._cluster)
         if volume in before and self._run_interrupted(
             action,
@@ -601,7 +602,7 @@ class Operator:
 
     def _interrupt_restore(self, action: Action) -> None:
         """Restore a stopped database from its own backup, which lacks only a marker file."""
-        service = action.rng.choice(STATEFUL)
+        service = _ON_PLAIN_VOLUME
         volume = VOLUMES[service]
         action.fields.update(stops=[service], detail=volume)
         if self._stop(action, service) and (backup := self._take_backup(action, f"shop/{volume}")):
@@ -843,7 +844,8 @@ class _NoHost(Exception):
 
 
 def _has_volume(host: Host, volume: str) -> bool:
-    return host.outside_path(f"/var/lib/docker/volumes/shop_{volume}").exists()
+    path = volume if volume.startswith("/") else f"/var/lib/docker/volumes/shop_{volume}"
+    return host.outside_path(path).exists()
 
 
 def _choose_delay_s(action: Action, delay_s_max: float) -> float:

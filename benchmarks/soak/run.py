@@ -17,6 +17,7 @@ from typing import Any, Final
 from benchmarks.soak import checker, history, images
 from benchmarks.soak.clients import CLIENTS, DOMAIN
 from benchmarks.soak.cluster import Cluster, create_cluster
+from benchmarks.soak.existing_data import create_existing_data
 from benchmarks.soak.history import Failover, Kind, Poll, Recorder, Run
 from benchmarks.soak.observer import Observer
 from benchmarks.soak.operations import Operator
@@ -66,6 +67,7 @@ def run_seed(
         operator = Operator(cluster, observer, recorder)
         _log("deploying the shop")
         cluster.require("ingress", "enable", "--image", images.CADDY, "-d")
+        create_existing_data(cluster, recorder, seed)
         operator.install()
         stack.enter_context(_running_clients(cluster, recorder, seed))
         reports = stack.enter_context(contextlib.ExitStack())

@@ -10,7 +10,7 @@ from typing import Any, Final
 from benchmarks.soak.cluster import Cluster
 from benchmarks.soak.timeline import REPLICATED
 
-VOLUMES: Final = {"db": "pgdata", "redis": "redisdata", REPLICATED: "cartdata"}
+VOLUMES: Final = {"db": "pgdata", "redis": "/var/lib/shop/redis", REPLICATED: "cartdata"}
 SET_ASIDE_PREFIX: Final = "cartdata.before-revert"
 _LOGGED_KEY: Final = re.compile(rb"SADD\r\n\$6\r\nledger\r\n\$\d+\r\n(\d+)\r\n")
 

@@ -1,6 +1,6 @@
 # A small shop: HTTPS -> nginx -> web -> PostgreSQL and Redis, with a worker, a migration, a nightly
 # backup, a singleton, and a second Redis that fails over. The soak test writes .env and secrets/
-# next to a copy of this directory.
+# next to a copy of this directory. pgdata and Redis's directory exist before the first `dray up`.
 name: shop
 
 x-app: &app
@@ -98,7 +98,12 @@ services:
     image: dray-test/redis:1
     restart: unless-stopped
     command: [redis-server, --dir, /data, --appendonly, "yes", --appendfsync, always, --protected-mode, "no"]
-    volumes: ["redisdata:/data"]
+    volumes:
+      - type: bind
+        source: /var/lib/shop/redis
+        target: /data
+        bind: {create_host_path: true}
+        x-dray: {backup: {to: offsite, schedule: never, keep: 2}}
     ports: ["6379:6379"]
     healthcheck:
       <<: *check
@@ -126,7 +131,6 @@ services:
 
 volumes:
   pgdata: {x-dray: {backup: {to: offsite, schedule: never, keep: 2}}}
-  redisdata: {x-dray: {backup: {to: offsite, schedule: never, keep: 2}}}
   cartdata: {x-dray: {copies: 2, every: 10s}}
   dumps: {x-dray: {backup: {to: offsite, schedule: "@every 2m", keep: 2, consistent: false}}}
 secrets:
