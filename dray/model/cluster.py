@@ -227,7 +227,6 @@ class ServiceRecord:
             on_unhealthy=spec.dray.unhealthy_action,
             unavailable_max=spec.dray.unavailable_max,
             has_ingress=bool(spec.dray.ingress),
-            route_ports=tuple(sorted({route.port for route in spec.dray.ingress})),
             is_attached=spec.dray.run is not None and spec.dray.run.is_attached,
         )
 

@@ -20,11 +20,12 @@ from dray.scheduler.state.core.ingress.routes import (
     certificates_within_size_limit,
     ingress_targets,
     list_open_route_problems,
+    list_routes,
     select_served_keys,
 )
 from dray.scheduler.store.core.records import IngressKey
 from dray.scheduler.store.core.sealing import Sealer
-from dray.scheduler.store.core.snapshot import Snapshot
+from dray.scheduler.store.core.snapshot import Snapshot, differing_keys
 from dray.scheduler.store.mirror import StoreCache
 
 POLL_INTERVAL_S: Final = 0.25
@@ -89,6 +90,11 @@ def _has_same_ingress_inputs(one: Snapshot, other: Snapshot) -> bool:
         and one.projects is other.projects
         and one.web is other.web
         and list_open_route_problems(one) == list_open_route_problems(other)
+        and all(
+            list_routes(one, key) == list_routes(other, key)
+            for key in differing_keys(one.rollouts, other.rollouts)
+            if key in one.services
+        )
     )
 
 

@@ -30,6 +30,7 @@ from dray.scheduler.planning.reconcile.inputs.task_index import AssignedTask
 from dray.scheduler.planning.reconcile.members import has_elapsed
 from dray.scheduler.planning.reconcile.updates import UNFINISHED_ROLLOUT_STATES
 from dray.scheduler.planning.rollout import target_revision
+from dray.scheduler.store.core.revisions import find_last_equivalent
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.scheduler.store.core.usage_records import PortsVerdict
 
@@ -43,7 +44,12 @@ def with_expected_ports(snapshot: Snapshot, entry: TaskSpecEntry) -> TaskSpecEnt
     if record is None or not (has_own_network and _has_port_check(record.spec)):
         return entry
     verdict = snapshot.port_verdicts.get(entry.service)
-    return replace(entry, expected_ports=verdict.expected if verdict else ExpectedPorts())
+    routed = find_last_equivalent(snapshot, entry.service, entry.service_revision) or record
+    return replace(
+        entry,
+        route_ports=tuple(sorted({route.port for route in routed.spec.dray.ingress})),
+        expected_ports=verdict.expected if verdict else ExpectedPorts(),
+    )
 
 
 def update_ports_verdict(context: PlanningContext, key: ServiceKey) -> Iterator[VerdictChange]:

@@ -17,6 +17,7 @@ from dray.scheduler.state.core.cluster import ClusterState
 from dray.scheduler.state.core.ingress.routes import (
     build_dead_port_key,
     list_open_route_problems,
+    list_routes,
     request_wait_s,
 )
 from dray.scheduler.state.core.symptoms import Symptom
@@ -40,8 +41,9 @@ def list_route_symptoms(state: ClusterState, key: ServiceKey) -> Iterator[Sympto
     if state.leader_state is None or spec.is_stopped or PROXY not in state.snapshot.services:
         return
     traffic = state.leader_state.traffic
-    for port in sorted({route.port for route in spec.dray.ingress}):
-        routes = [route for route in spec.dray.ingress if route.port == port]
+    all_routes = list_routes(state.snapshot, key)
+    for port in sorted({route.port for route in all_routes}):
+        routes = [route for route in all_routes if route.port == port]
         counted = [route for route in routes if (key, route.url) in traffic.routes]
         failing = [route for route in counted if _is_failing(traffic, key, route)]
         route = max(failing or routes, key=lambda item: _get_stats(traffic, key, item).failures)
@@ -157,7 +159,10 @@ def _build_failure_symptom(
     grace_s = FAILURE_GRACE_S if stats.failures >= FAILURES_MIN and not was_dead else math.inf
     counts = f"{stats.failures} of {stats.requests} requests to {route.url}"
     message = f"{counts} failed in the last minute: {cause}"
-    return Symptom(f"failing port {route.port}", grace_s, _build_problem(key, message, "logs"))
+    topic = f"failing port {route.port}"
+    if was_dead and any(count.state is SlotState.UNKNOWN for count in state.count_slots([key])):
+        topic, _ = build_dead_port_key(key, route.port)  # a silent node ends no problem
+    return Symptom(topic, grace_s, _build_problem(key, message, "logs"))
 
 
 def _build_problem(key: ServiceKey, message: str, command: str) -> Problem:

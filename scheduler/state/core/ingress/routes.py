@@ -29,8 +29,10 @@ from dray.model import (
     ServiceSpec,
 )
 from dray.scheduler.access.core.web_sessions import find_enabled_web
+from dray.scheduler.planning.rollout import target_revision
 from dray.scheduler.state.core.symptoms import ProblemKey
 from dray.scheduler.store.core.records import IngressKey
+from dray.scheduler.store.core.revisions import find_last_equivalent
 from dray.scheduler.store.core.snapshot import Snapshot
 from dray.views import RouteStatus
 
@@ -80,13 +82,23 @@ def acme_issuer(acme: Acme) -> str:
     return f"acme {acme.url}"
 
 
+def list_routes(snapshot: Snapshot, key: ServiceKey) -> tuple[IngressRoute, ...]:
+    """Return a service's routes; after a rollback, with the ports of the restored revision."""
+    record = snapshot.services[key]
+    routes, target = record.spec.dray.ingress, target_revision(record, snapshot.rollouts.get(key))
+    if target == record.revision or not (restored := find_last_equivalent(snapshot, key, target)):
+        return routes
+    ports = {route.url: route.port for route in restored.spec.dray.ingress}
+    return tuple(replace(route, port=ports.get(route.url, route.port)) for route in routes)
+
+
 def _iter_service_routes(snapshot: Snapshot) -> Iterator[tuple[ServiceKey, IngressRoute]]:
     """Yield all routes. An older scheduler may have stored another on the dashboard's name."""
     web = find_enabled_web(snapshot)
     if web is not None:
         yield WEB_SERVICE, IngressRoute(web.host, 0, body_bytes_max=_WEB_BODY_BYTES_MAX)
     for key in sorted(key for key, record in snapshot.services.items() if record.spec.dray.ingress):
-        for route in snapshot.services[key].spec.dray.ingress:
+        for route in list_routes(snapshot, key):
             if web is None or web.host not in route.hosts:
                 yield key, route
 
@@ -131,7 +143,7 @@ def digest_service_routes(snapshot: Snapshot, service: ServiceKey) -> bytes:
     keys = (snapshot.ingress_keys.get(own.host) for own in list_own_certificates(snapshot, service))
     chains = tuple(key.public for key in keys if key)
     spec = snapshot.services[service].spec
-    return digest_routes(spec.dray.ingress, chains, is_stopped=spec.is_stopped)
+    return digest_routes(list_routes(snapshot, service), chains, is_stopped=spec.is_stopped)
 
 
 def digest_web_route(snapshot: Snapshot) -> bytes:

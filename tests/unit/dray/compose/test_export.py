@@ -128,7 +128,8 @@ def test_defaults_are_omitted_and_the_digest_is_shown() -> None:
         "order": "stop-first",
         "monitor": "5s",
     }
-    service = replace(service, update=replace(service.update, prefers_rollback=True))
+    policy = replace(service.update, has_default_order=True, has_default_monitor=True)
+    service = replace(service, update=replace(policy, prefers_rollback=True), rollback=policy)
     assert export_project(ProjectSpec("shop", (service,)))["services"]["web"] == {
         "image": "web:1",
         "deploy": {"mode": "replicated", "replicas": 2, "restart_policy": {"condition": "any"}},

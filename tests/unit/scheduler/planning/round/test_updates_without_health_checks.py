@@ -7,6 +7,7 @@ import pytest
 from dray.model import (
     AttemptState,
     Availability,
+    IngressRoute,
     Mount,
     MountKind,
     NodeCondition,
@@ -24,6 +25,7 @@ from dray.scheduler.planning.reconcile import NodeObservation, ObservedState, St
 from dray.scheduler.planning.reconcile.listening_ports import with_expected_ports
 from dray.scheduler.planning.round.plan import plan_round
 from dray.scheduler.planning.round.transactions import step_batches
+from dray.scheduler.state.core.ingress.routes import list_routes
 from dray.scheduler.store.core.records import RolloutVerdict
 from dray.scheduler.store.core.usage_records import PortsVerdict
 from dray.views import RolloutState
@@ -192,6 +194,24 @@ def test_a_drain_moves_a_database_in_an_anonymous_volume_only_if_its_loss_is_acc
     service.snapshot = replace(service.snapshot, nodes=nodes)
     service.run(5)
     assert (list(service.homes("web")) == [home]) is stays
+
+
+def test_a_rollback_returns_a_route_to_the_port_that_was_last_set_for_the_old_task():
+    """That port was corrected in place, so the task's own revision has another."""
+
+    def route_to(port):
+        return ServiceExtensions(ingress=(IngressRoute("shop.test", port),))
+
+    service = PlainService(listen_after(0), dray=route_to(79))
+    service.ask(
+        a_record(replace(service.snapshot.services[a_key()].spec, dray=route_to(80)), revision=2)
+    )
+    service.programs[2] = service.programs[1]
+    service.run(2)
+    service.spec = replace(service.spec, dray=route_to(81))
+    assert service.deploy(listen_after(0, 82), 70) is RolloutState.ROLLED_BACK
+    assert min(service.server_counts) == 1
+    assert [route.port for route in list_routes(service.snapshot, a_key())] == [80]
 
 
 def test_standbys_that_wait_for_a_lock_do_not_hold_up_an_update():
