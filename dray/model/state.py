@@ -200,8 +200,8 @@ class ProjectParts:
     traffic_shares: tuple[TrafficShare, ...] = ()
     member_services: tuple[MemberService, ...] = ()
     adoptable_volumes: tuple[str, ...] = ()
-    held_services: tuple[str, ...] = ()
     tenant_volumes: tuple[str, ...] = ()
+    held_services: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,7 @@ import pytest
 from dray.model import (
     ContentKind,
     ContentRef,
+    ExpectedPorts,
     FileMount,
     Mount,
     MountKind,
@@ -86,7 +87,7 @@ def test_an_assignment_includes_only_resources_that_its_tasks_use() -> None:
     snapshot = with_task(record)
     share = build_assignment_push(snapshot, node_id(1))
     assert share is not None
-    assert share.assignment.specs == (record.spec_entry,)
+    assert share.assignment.specs == (replace(record.spec_entry, expected_ports=ExpectedPorts()),)
     assert parts(snapshot) == ProjectParts(
         "shop",
         (PROJECT.spec.networks[1],),
@@ -94,6 +95,7 @@ def test_an_assignment_includes_only_resources_that_its_tasks_use() -> None:
         (),
         (CONFIG, LOGIN),
         (ServiceAddress("web", "10.224.0.1"),),
+        held_services=("web",),
     )
 
 
@@ -197,7 +199,11 @@ def test_in_place_changes_apply_to_older_tasks() -> None:
         (entry,) = share.assignment.specs
         assert (entry.service_revision, entry.client_ip_affinity) == (1, True)
         addresses = (ServiceAddress("web", vip),) if vip else ()
-        assert share.projects == (ProjectParts("shop", service_addresses=addresses),)
+        assert share.projects == (
+            ProjectParts(
+                "shop", service_addresses=addresses, held_services=("web",) if vip else ()
+            ),
+        )
 
 
 def test_the_key_of_an_undefined_network_is_not_its_name() -> None:
