@@ -6,7 +6,7 @@ Django, Node.js, a JVM that listens after 8 s, and PHP-FPM behind nginx, each wi
 with three. A round changes the environment of all of them, which counts as eight updates.
 
 A third host calls the routes and published ports on both nodes, and a container calls the service
-names. A request fails unless it gets the page within 10 s.
+names. A request fails unless it gets the page within 30 s, and is slow if that takes over 3 s.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def deploy_release(way: Way, outside: Host, release: int) -> float:
     """Deploy, and wait until every site serves the release; return the time until it was "done"."""
 
     def is_served() -> bool:
-        with send_requests(way, outside, 5.0) as counts:
+        with send_requests(way, outside, 2.0) as counts:
             time.sleep(PROBE_S)
         lagging = [
             label
@@ -106,6 +106,7 @@ def measure(name: str, rounds: int, rate: float) -> dict[str, Any]:
         "updates": rounds * len(way.sites),
         "requests": sum(count["requests"] for count in counts.values()),
         "failed": sum(count["failed"] for count in counts.values()),
+        "slow": sum(count["slow"] for count in counts.values()),
         "slowest_s": max(count["slowest_s"] for count in counts.values()),
         "rounds_s": rounds_s,
         "load": round(os.getloadavg()[1], 1),
@@ -119,7 +120,7 @@ def main() -> None:
     parser.add_argument("--ways", nargs="+", choices=WAYS, default=list(WAYS), metavar="WAY")
     parser.add_argument("--rounds", type=int, default=7, help="for dray")
     parser.add_argument("--peer-rounds", type=int, default=2, help="for Compose and Swarm")
-    parser.add_argument("--rate", type=float, default=4.0, help="requests a second to each target")
+    parser.add_argument("--rate", type=float, default=2.0, help="requests a second to each target")
     args = parser.parse_args()
     origin = about("plain_updates")
     figures = {

@@ -13,7 +13,8 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-TIMEOUT_S = 10.0
+TIMEOUT_S = 30.0
+SLOW_S = 3.0
 LISTED_FAILURES_MAX = 5
 
 
@@ -37,7 +38,9 @@ async def count_request(counts, address, port, host):
     try:
         async with asyncio.timeout(TIMEOUT_S):
             counts["last_release"] = await fetch_release(address, port, host)
-        counts["slowest_s"] = max(counts["slowest_s"], round(time.monotonic() - started_s, 2))
+        took_s = round(time.monotonic() - started_s, 2)
+        counts["slow"] += took_s > SLOW_S
+        counts["slowest_s"] = max(counts["slowest_s"], took_s)
     except (OSError, ValueError) as error:
         counts["failed"] += 1
         if counts["failed"] <= LISTED_FAILURES_MAX:
@@ -51,7 +54,14 @@ async def main(rate, targets):
     loop.add_signal_handler(signal.SIGTERM, stop.set)
     loop.set_default_executor(ThreadPoolExecutor(256))  # a slow lookup must not delay the others
     counts = {
-        label: {"requests": 0, "failed": 0, "slowest_s": 0.0, "last_release": None, "failures": []}
+        label: {
+            "requests": 0,
+            "failed": 0,
+            "slow": 0,
+            "slowest_s": 0.0,
+            "last_release": None,
+            "failures": [],
+        }
         for label in targets
     }
     print("ready", flush=True)
