@@ -1,8 +1,8 @@
 """Measures `dray web` in Chromium, with a service of 2,000 tasks beside one of 20.
 
 `python -m benchmarks.client.web` prints JSON. It needs `chromium` on PATH, but no cluster: the
-scheduler of `benchmarks.client.ui` reports 50 changes a second, and every 5 s the usage of all
-tasks.
+scheduler of `benchmarks.client.tui_under_load` reports 50 changes a second, and every 5 s the usage
+of all tasks.
 
 - *open*: from navigating to the service until its replicas are listed;
 - *filter*: from Enter in the filter until the one matching replica is listed;
@@ -20,7 +20,7 @@ import sys
 import time
 from dataclasses import replace
 
-from benchmarks.client import ui
+from benchmarks.client import tui_under_load
 from benchmarks.support.provenance import about
 from dray.model import SlotKey
 from tests.upstream.web.browser import chromium
@@ -33,7 +33,7 @@ IDLE_S = 20.0
 PATH = "/service?project=project-00&service=service-0"
 
 
-class OneServiceScheduler(ui.Told):
+class OneServiceScheduler(tui_under_load.Told):
     """Reports all tasks as replicas of one service."""
 
     def __init__(self, tasks):
@@ -83,20 +83,20 @@ def measure(browser, tasks):
             page.wait_for_function("() => document.querySelectorAll('tbody tr').length == 1")
             filter_ms.append(1000 * (time.monotonic() - started_s))
         page.goto(PATH)
-        before_s = ui.processor_s(pid)
+        before_s = tui_under_load.processor_s(pid)
         page.wait_for_timeout(1000 * IDLE_S)
         return {
             "open_median_ms": round(statistics.median(open_ms)),
             "filter_median_ms": round(statistics.median(filter_ms)),
-            "cpu_percent": round(100 * (ui.processor_s(pid) - before_s) / IDLE_S, 1),
-            "memory_mib": round(ui.memory_mib(pid)),
+            "cpu_percent": round(100 * (tui_under_load.processor_s(pid) - before_s) / IDLE_S, 1),
+            "memory_mib": round(tui_under_load.memory_mib(pid)),
         }
 
 
 def main():
     """Print the results, or act as the scheduler."""
     if sys.argv[1:2] == ["--scheduler"]:
-        asyncio.run(ui.serve(OneServiceScheduler(int(sys.argv[2]))))
+        asyncio.run(tui_under_load.serve(OneServiceScheduler(int(sys.argv[2]))))
         return
     origin = about("web")
     with chromium() as browser:

@@ -33,7 +33,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the answer; exit with 1 unless it is NOERROR."""
-    from dray.cli.views.details import DnsView
+    from dray.cli.views.status_and_explain import DnsView
     from dray.views import DnsQuery
 
     project, _, service = args.service.rpartition("/")

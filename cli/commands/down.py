@@ -71,7 +71,7 @@ async def _remove_project_or_services(
 ) -> ExitCode:
     from dray.cli.base.connection import open_client
     from dray.cli.workflows.storage.cleanup import note_kept_anonymous_volumes
-    from dray.cli.workflows.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.pre_stop_failures import HookWatch
     from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.client import Write
 

@@ -30,7 +30,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Explain what is pending, node by node, and what is restarting, by its last attempts."""
-    from dray.cli.views.details import ExplainView
+    from dray.cli.views.status_and_explain import ExplainView
 
     if not 0 <= args.lines <= LOG_LINES_MAX:
         raise UsageError(f"--lines takes 0 to {LOG_LINES_MAX}, not {args.lines}")

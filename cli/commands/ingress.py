@@ -141,8 +141,8 @@ def _enable_ingress(args: argparse.Namespace, context: Context) -> int:
 async def _deploy_proxies(args: argparse.Namespace, context: Context, acme: Acme) -> ExitCode:
     from dray.cli.base.connection import open_client, print_warnings
     from dray.cli.views.changes import ChangesView
+    from dray.cli.workflows.ingress.auto_enable import clear_on_demand_label
     from dray.cli.workflows.ingress.certificate_renewal import warn_of_kept_certificates
-    from dray.cli.workflows.ingress.on_demand import clear_on_demand_label
     from dray.cli.workflows.ingress.proxy_options import (
         check_caddy_version,
         choose_default_image,
@@ -239,7 +239,7 @@ def _print_ca(_args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _disable_ingress(args: argparse.Namespace, context: Context) -> int:
     from dray.cli.commands import down
-    from dray.cli.workflows.ingress.on_demand import clear_on_demand_label
+    from dray.cli.workflows.ingress.auto_enable import clear_on_demand_label
     from dray.cluster.ingress import PROXY
 
     async def cancel_on_demand(client: Client) -> bool:

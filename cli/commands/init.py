@@ -206,7 +206,7 @@ def save_admin_context(contexts: ContextStore, made: CreatedCluster, name: str) 
 
 def _init_external_etcd(args: argparse.Namespace, context: Context) -> ExitCode:
     """Create a cluster in an external etcd."""
-    from dray.cli.views.installation import CreatedClusterView
+    from dray.cli.views.init_and_version import CreatedClusterView
     from dray.scheduler.setup.init import run_init
 
     if args.restored and args.encryption is not None:

@@ -54,7 +54,7 @@ async def _restart_services(
     from dray.cli.base.connection import open_client
     from dray.cli.views.changes import ChangesView
     from dray.cli.workflows.wait.converged import report_changes_and_wait
-    from dray.cli.workflows.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.pre_stop_failures import HookWatch
     from dray.client import Write
 
     write = Write(stop_grace_s=read_stop_grace_s(args, context.warn))

@@ -80,7 +80,7 @@ async def _revert_project(args: argparse.Namespace, context: Context) -> ExitCod
     from dray.cli.base.connection import open_client, print_warnings
     from dray.cli.terminal.confirm import require_confirmation
     from dray.cli.views.changes import ChangesView
-    from dray.cli.workflows.storage.snapshots import revert_with_data
+    from dray.cli.workflows.storage.fork_and_revert import revert_with_data
     from dray.cli.workflows.wait.converged import report_changes_and_wait
 
     project = project_from_flags(args, context)

@@ -48,7 +48,7 @@ async def _scale_services(args: argparse.Namespace, context: Context) -> ExitCod
         list_stopped_replicas,
     )
     from dray.cli.workflows.wait.converged import report_changes_and_wait
-    from dray.cli.workflows.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.pre_stop_failures import HookWatch
     from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
 
     project, replicas = _parse_replica_counts(args, context)

@@ -50,8 +50,8 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Show the status; the exit status says whether there is a leader with quorum."""
-    from dray.cli.views.details import StatusView
     from dray.cli.views.problems import ProblemsView
+    from dray.cli.views.status_and_explain import StatusView
 
     problems: tuple[Problem, ...] | None = None
     risks = ""

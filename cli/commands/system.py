@@ -11,7 +11,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 
 if TYPE_CHECKING:
-    from dray.cli.core.storage import NodePrunePlan
+    from dray.cli.core.storage_pruning import NodePrunePlan
     from dray.client import Client
 
 
@@ -72,7 +72,7 @@ def _show_disk_usage(args: argparse.Namespace, context: Context) -> ExitCode:
 
 def _prune_unused_data(args: argparse.Namespace, context: Context) -> ExitCode:
     """List what would be removed, ask for confirmation, and remove exactly that."""
-    from dray.cli.core.storage import plan_prune
+    from dray.cli.core.storage_pruning import plan_prune
     from dray.cli.terminal.confirm import ask_yes_no
     from dray.cli.views.storage import prune_lines
     from dray.cli.views.text import format_size, pluralize

@@ -35,7 +35,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
     project = select_listed_project(args, context)
     if not args.once and is_terminal():
-        from dray.cli.dashboard.core.locations import PageKind
+        from dray.cli.dashboard.core.page_locations import PageKind
 
         return asyncio.run(run_tui(context, project, PageKind.USE))
     context.call(lambda client: _print_usage_snapshot(client, context, project))

@@ -15,7 +15,7 @@ from dray.cli.base.settings import CliSettings
 from dray.cli.base.targets import add_project_flags, project_from_flags
 
 if TYPE_CHECKING:
-    from dray.cli.dashboard.core.locations import PageKind
+    from dray.cli.dashboard.core.page_locations import PageKind
     from dray.cli.tui.startup_screen import StartupScreen
     from dray.views import GetClusterInfoResponse
 
@@ -46,7 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace, context: Context) -> ExitCode:
     """Run the TUI until the user quits."""
-    from dray.cli.dashboard.core.locations import PageKind
+    from dray.cli.dashboard.core.page_locations import PageKind
 
     if not is_terminal():
         raise UsageError("this is not a terminal", hint="`dray ps` and `dray ls` print lists")

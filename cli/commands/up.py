@@ -240,15 +240,15 @@ def _confirm_source_change(args: argparse.Namespace, context: Context, change: s
 async def _apply(args: argparse.Namespace, context: Context, deployment: Deployment) -> int:
     """Apply a project, or a part of it, and wait for it."""
     from dray.cli.base.connection import open_client
-    from dray.cli.workflows.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.pre_stop_failures import HookWatch
 
     project = deployment.loaded.project
     async with open_client(context) as client:
         needs_proxies = False
         if any(service.dray.ingress for service in project.services):
-            from dray.cli.workflows.ingress import on_demand
+            from dray.cli.workflows.ingress import auto_enable
 
-            needs_proxies = await on_demand.is_awaiting_host_name(client)
+            needs_proxies = await auto_enable.is_awaiting_host_name(client)
         foreground = None
         if args.is_attached:
             from dray.cli.workflows.foreground.session import Foreground
@@ -265,7 +265,7 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
 
         if args.dry_run:
             return _print_dry_run_plan(context, project, reply)
-        proxies = await on_demand.start_proxies(client, context) if needs_proxies else None
+        proxies = await auto_enable.start_proxies(client, context) if needs_proxies else None
         await deployment.note_exited_containers(client, reply.services)
         if foreground:
             context.err.writelines(
@@ -291,7 +291,7 @@ async def _apply(args: argparse.Namespace, context: Context, deployment: Deploym
             await _wait_for_orphans(client, context, project.name, reply, args.timeout)
         await deployment.warn_if_unprotected(client, wait=not args.detach)
         if proxies is not None and not args.detach:
-            status = await on_demand.wait_for_proxies(client, context, proxies, args.timeout)
+            status = await auto_enable.wait_for_proxies(client, context, proxies, args.timeout)
         if status is ExitCode.CONVERGED:
             _print_urls(context, project)
             if not args.detach and any(service.dray.ingress for service in project.services):

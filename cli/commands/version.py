@@ -16,7 +16,7 @@ from dray.cli.base.exit_status import ExitCode
 from dray.errors import DrayError, Unavailable
 
 if TYPE_CHECKING:
-    from dray.cli.views.installation import ComponentVersion
+    from dray.cli.views.init_and_version import ComponentVersion
     from dray.client import Client
 
 
@@ -52,7 +52,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
         return ExitCode.CONVERGED
     import platform
 
-    from dray.cli.views.installation import ComponentVersion, VersionsView
+    from dray.cli.views.init_and_version import ComponentVersion, VersionsView
 
     system = f"{platform.system().lower()}/{platform.machine()}"
     components = [ComponentVersion("client", __version__, platform.python_version(), system)]
@@ -72,7 +72,7 @@ async def _fetch_versions(client: Client, timeout_s: float) -> list[ComponentVer
     """
     import asyncio
 
-    from dray.cli.views.installation import list_cluster_versions
+    from dray.cli.views.init_and_version import list_cluster_versions
 
     try:
         async with asyncio.timeout(timeout_s):

@@ -175,11 +175,11 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
         return asyncio.run(recover_volume(args, context, confirm))
     if args.action == "cancel":
-        from dray.cli.workflows.storage.operations import cancel_operation
+        from dray.cli.workflows.storage.cancel_operation import cancel_operation
 
         return asyncio.run(cancel_operation(args.volume, context))
     if args.action == "fork":
-        from dray.cli.workflows.storage.snapshots import fork_volume
+        from dray.cli.workflows.storage.fork_and_revert import fork_volume
 
         return asyncio.run(fork_volume(args, context, confirm))
     if args.action in ("list-backups", "verify") or not getattr(args, "file", True):
@@ -204,10 +204,10 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _list_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.base.connection import open_client
-    from dray.cli.core.storage import list_node_volumes
+    from dray.cli.core.storage_pruning import list_node_volumes
     from dray.cli.views.backups import list_protection_warnings
-    from dray.cli.views.replicas import UNKNOWN_AGES_WARNING
     from dray.cli.views.storage import VolumesView
+    from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
     from dray.cli.workflows.storage.inventory import (
         fetch_inventory,
         fetch_protected_volumes,
@@ -261,10 +261,10 @@ async def _find_volumes(
         UsageError: One does not exist, or is on several nodes of which none is named.
         Unavailable: One is on none of the nodes that respond, and others do not.
     """
-    from dray.cli.core.storage import find_volumes_by_name
+    from dray.cli.core.storage_pruning import find_volumes_by_name
+    from dray.cli.workflows.storage.external_volumes import explain_unlisted
     from dray.cli.workflows.storage.inventory import fetch_inventory
     from dray.cli.workflows.storage.replicas import select_volume_copies
-    from dray.cli.workflows.storage.unowned import explain_unlisted
 
     known = await fetch_inventory(client, nodes, with_sizes=with_sizes)
     volumes = []
@@ -344,7 +344,7 @@ async def _back_up_volume(args: argparse.Namespace, context: Context) -> ExitCod
 
     from dray.cli.base.connection import open_client
     from dray.cli.views.text import format_size
-    from dray.cli.workflows.storage.volume_copies import back_up_volume
+    from dray.cli.workflows.storage.local_backups import back_up_volume
 
     path = await asyncio.to_thread(_require_nonexistent_path, args.file)
     async with open_client(context) as client:
@@ -381,7 +381,7 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
 
     from dray.cli.base.connection import open_client
     from dray.cli.views.text import format_size
-    from dray.cli.workflows.storage.volume_copies import (
+    from dray.cli.workflows.storage.local_backups import (
         back_up_volume,
         check_node_supports_manifests,
         restore_volume,
@@ -419,12 +419,12 @@ async def _restore_volume(args: argparse.Namespace, context: Context) -> ExitCod
 
 async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.base.connection import open_client, print_warnings
-    from dray.cli.core.storage import find_companion_volumes, volume_display_name
+    from dray.cli.core.storage_pruning import find_companion_volumes, volume_display_name
     from dray.cli.terminal.transfer_progress import TransferDisplay
+    from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
+    from dray.cli.workflows.storage.external_volumes import find_unowned
     from dray.cli.workflows.storage.inventory import fetch_inventory
-    from dray.cli.workflows.storage.operations import note_if_interrupted
     from dray.cli.workflows.storage.replicas import find_replicated_volume, move_replicated_volume
-    from dray.cli.workflows.storage.unowned import find_unowned
     from dray.client import Write
 
     async with open_client(context) as client:
@@ -457,7 +457,7 @@ async def _move_volume(args: argparse.Namespace, context: Context) -> ExitCode:
 
 async def _remove_volumes(args: argparse.Namespace, context: Context) -> ExitCode:
     from dray.cli.base.connection import open_client
-    from dray.cli.core.storage import volume_display_name
+    from dray.cli.core.storage_pruning import volume_display_name
     from dray.cli.views.storage import removal_line
     from dray.views import StorageRemoval
 

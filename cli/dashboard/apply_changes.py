@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import groupby
 
-from dray.cli.core.storage import NodeVolume, plan_prune, volume_display_name
+from dray.cli.core.storage_pruning import NodeVolume, plan_prune, volume_display_name
 from dray.cli.dashboard.core.changes import (
     ClusterChange,
     Confirmation,

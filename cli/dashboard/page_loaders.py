@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dray.cli.base.arguments import parse_past_time
-from dray.cli.core.storage import group_images_by_tag, list_node_volumes
+from dray.cli.core.storage_pruning import group_images_by_tag, list_node_volumes
 from dray.cli.dashboard.core.graphs import GraphPage
 from dray.cli.dashboard.core.lists import (
     ListRow,
@@ -19,14 +19,14 @@ from dray.cli.dashboard.core.lists import (
     task_matches_page,
     volume_entries,
 )
-from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.pages import ListPage, Page, TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.views.changes import DiffView
-from dray.cli.views.details import ExplainView
 from dray.cli.views.ingress import IngressView
 from dray.cli.views.lists import HistoryView
 from dray.cli.views.log_lines import LogLineDecoder
+from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_timestamp
 from dray.cli.workflows.logs.stream import stream_logs_with_resume

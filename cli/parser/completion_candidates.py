@@ -148,7 +148,7 @@ def _list_tasks(context: Context) -> list[str]:
 
 
 def _list_volumes(context: Context) -> list[str]:
-    from dray.cli.core.storage import is_anonymous, volume_display_name
+    from dray.cli.core.storage_pruning import is_anonymous, volume_display_name
     from dray.cli.workflows.storage.inventory import fetch_inventory
 
     async def of(client: Client) -> set[str]:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from dray.cli.core.storage import (
+from dray.cli.core.storage_pruning import (
     UNTAGGED_NAME,
     NodePrunePlan,
     NodeVolume,
@@ -14,9 +14,9 @@ from dray.cli.core.storage import (
     volume_display_name,
 )
 from dray.cli.views.backups import format_protection, protection_to_json
-from dray.cli.views.replicas import format_replication, replication_to_json
 from dray.cli.views.tables import Table
 from dray.cli.views.text import format_age, format_size, format_timestamp, pluralize
+from dray.cli.views.volume_replicas import format_replication, replication_to_json
 from dray.cluster.anonymous_volumes import parse_anonymous_key
 from dray.images import abbreviate_digests
 from dray.views import StorageAnswer, StoredImage, StoredVolume

@@ -9,7 +9,7 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Final, TypeAlias
 
-from dray.cli.core.storage import NodeVolume, group_images_by_tag, list_node_volumes
+from dray.cli.core.storage_pruning import NodeVolume, group_images_by_tag, list_node_volumes
 from dray.cli.dashboard.core.cluster import ClusterObjects
 from dray.cli.dashboard.core.details import describe_node
 from dray.cli.dashboard.core.graphs import METRICS, GraphPage
@@ -20,20 +20,20 @@ from dray.cli.dashboard.core.lists import (
     summarize_service_state,
     task_matches_page,
 )
-from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.core.usage import current_usage, node_key, service_key
 from dray.cli.dashboard.page_loaders import PageDataSources, load_graphs, load_table
 from dray.cli.views.backups import BackupsView, list_protection_warnings
-from dray.cli.views.details import ExplainView
 from dray.cli.views.ingress import IngressView
 from dray.cli.views.jobs import JobsView
 from dray.cli.views.lists import EventsView
 from dray.cli.views.log_lines import LogLineDecoder
 from dray.cli.views.problems import format_scope
-from dray.cli.views.replicas import UNKNOWN_AGES_WARNING
 from dray.cli.views.risks import RisksView
+from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.storage import VolumesView
+from dray.cli.views.volume_replicas import UNKNOWN_AGES_WARNING
 from dray.cli.web.parameters import Selection
 from dray.cli.web.rendering import draw_chart
 from dray.cli.web.table_rows import ROWS_MAX, list_objects, list_table

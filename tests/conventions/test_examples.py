@@ -39,7 +39,7 @@ def test_every_example_is_listed() -> None:
 
 
 def test_the_monitoring_example_queries_only_metrics_that_exist() -> None:
-    """`python -m benchmarks.cluster.metrics` checks that they have data in a real Prometheus."""
+    """`benchmarks.cluster.prometheus_cost` checks that they have data in a real Prometheus."""
     families = (*metrics.collect_node(), *metrics.collect_scheduler())
     text = "".join(
         (EXAMPLES / "monitoring" / name).read_text() for name in ("rules.yml", "dashboard.json")

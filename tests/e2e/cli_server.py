@@ -32,7 +32,7 @@ REQUEST_BYTES_MAX: Final = 200_000  # what the kernel takes as one message
 IMPORTED: Final = (
     *("dray.cli.__main__", "dray.cli.base.connection", "dray.cli.views.lists"),
     *("dray.client", "dray.compose.loading", "dray.cli.workflows.wait.converged"),
-    *("dray.cli.views.details", "dray.deploy.deployment", "rich.table"),
+    *("dray.cli.views.status_and_explain", "dray.deploy.deployment", "rich.table"),
 )
 
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.cluster.deploy import last_start_s
-from benchmarks.development.lab import memory_bytes
+from benchmarks.development.lab_startup import memory_bytes
 from benchmarks.node.containers import exec_and_copy
 from benchmarks.node.containers.docker_run import by_docker_run
 from tests.e2e.cluster import Cluster, cluster_on

@@ -47,7 +47,7 @@ def run(args: argparse.Namespace, context: Context) -> ExitCode:
 
 
 def _show_cas(_args: argparse.Namespace, context: Context) -> ExitCode:
-    from dray.cli.views.authority import AuthorityView
+    from dray.cli.views.ca_status import AuthorityView
 
     reply = context.call(lambda client: client.get_authority())
     context.print_result(AuthorityView(reply, context.unix_s()))

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeAlias
 
-from dray.cli.core.storage import NodePrunePlan, NodeVolume, volume_display_name
+from dray.cli.core.storage_pruning import NodePrunePlan, NodeVolume, volume_display_name
 from dray.cli.dashboard.core.usage import service_key
 from dray.cli.views.changes import change_lines, is_replacement
 from dray.cli.views.problems import format_scope

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from dray.cli.core.storage import ClusterImage, NodeVolume
+from dray.cli.core.storage_pruning import ClusterImage, NodeVolume
 from dray.cli.dashboard.core.lists import (
     ListRow,
     node_tone,
@@ -13,7 +13,7 @@ from dray.cli.dashboard.core.lists import (
     summarize_slot_states,
     task_tone,
 )
-from dray.cli.dashboard.core.locations import PageKind
+from dray.cli.dashboard.core.page_locations import PageKind
 from dray.cli.dashboard.core.styled_text import Line, Span, Tone, wrap_words
 from dray.cli.dashboard.core.usage import UsageSamples, sparkline
 from dray.cli.views.jobs import job_lines, job_to_json

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import zip_longest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dray.cli.dashboard.core.locations import PageLocation
+from dray.cli.dashboard.core.page_locations import PageLocation
 from dray.cli.dashboard.core.pages import Page
 from dray.cli.dashboard.core.styled_text import Line, Span, Tone
 from dray.cli.views.text import format_size

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dray.cli.core.storage import ClusterImage, NodeVolume, volume_display_name
-from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.core.storage_pruning import ClusterImage, NodeVolume, volume_display_name
+from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.dashboard.core.usage import Usage
 from dray.cli.views.jobs import JobsView

@@ -17,7 +17,7 @@ from dray.cli.dashboard.core.lists import (
     page_entries,
     table_columns,
 )
-from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.styled_text import Tone, strip_control_characters, wrap_at_width
 from dray.cli.dashboard.core.usage import Usage
 from dray.cli.views.tables import Table

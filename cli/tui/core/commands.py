@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from dray.cli.dashboard.core.locations import TABS, TEXT_PAGES, PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import TABS, TEXT_PAGES, PageKind, PageLocation
 from dray.cli.dashboard.core.pages import TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import Tone
 from dray.cli.tui.core.actions import change, navigation

@@ -10,7 +10,7 @@ from typing import Final
 from dray.cli.dashboard.core.details import detail_lines, details_title
 from dray.cli.dashboard.core.graphs import GraphPage, graph_lines
 from dray.cli.dashboard.core.lists import ListRow, node_tone
-from dray.cli.dashboard.core.locations import TABS, PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import TABS, PageKind, PageLocation
 from dray.cli.dashboard.core.pages import ListPage, TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import (
     Line,

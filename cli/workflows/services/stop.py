@@ -36,7 +36,7 @@ async def stop_services(
     """Stop some services of a project, or all, and wait as `args` says."""
     from dray.cli.base.connection import open_client
     from dray.cli.workflows.wait.converged import report_changes_and_wait
-    from dray.cli.workflows.wait.hooks import HookWatch
+    from dray.cli.workflows.wait.pre_stop_failures import HookWatch
     from dray.cli.workflows.wait.stopped import check_tasks_stopped, list_tasks_to_stop
     from dray.client import Write
 

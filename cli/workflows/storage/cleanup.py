@@ -19,7 +19,7 @@ from dray.views import StorageRemoval, TearDownProjectResponse
 from dray.views.text import join_truncated
 
 if TYPE_CHECKING:
-    from dray.cli.core.storage import NodePrunePlan
+    from dray.cli.core.storage_pruning import NodePrunePlan
     from dray.client import Client, Write
     from dray.views import ServiceSelection, Task
 

@@ -12,9 +12,9 @@ from dray.cli.base.connection import open_client, print_warnings
 from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.terminal.transfer_progress import TransferDisplay
-from dray.cli.views.replicas import format_loss
+from dray.cli.views.volume_replicas import format_loss
+from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.cli.workflows.storage.inventory import fetch_replicated_volumes
-from dray.cli.workflows.storage.operations import note_if_interrupted
 from dray.cli.workflows.wait.converged import wait_and_report_outcome
 from dray.client import Client, Write
 from dray.deploy.rollout.progress import RolloutTracker

@@ -13,7 +13,7 @@ from dray.cli.base.context import Context
 from dray.cli.base.exit_status import ExitCode, UsageError
 from dray.cli.terminal.transfer_progress import TransferDisplay
 from dray.cli.views.backups import BackupsView, describe_restore, format_backup, format_saved
-from dray.cli.workflows.storage.operations import note_if_interrupted
+from dray.cli.workflows.storage.cancel_operation import note_if_interrupted
 from dray.client import Client, Write
 from dray.clock import SystemClock
 from dray.errors import DrayError

@@ -7,7 +7,7 @@ import pytest
 
 from dray.cli.base.context import Context
 from dray.cli.base.settings import CliSettings
-from dray.cli.workflows.wait.hooks import HookWatch
+from dray.cli.workflows.wait.pre_stop_failures import HookWatch
 from dray.cluster.hooks import PRE_STOP_EVENT_REASON
 from dray.model import AttemptState, Dependency, Event, EventKind, EventLevel
 from tests.contract.client.commands import run_command

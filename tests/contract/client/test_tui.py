@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from dray.access.authority import CertificateAuthority
-from dray.cli.core.storage import NodeVolume
+from dray.cli.core.storage_pruning import NodeVolume
 from dray.cli.dashboard.apply_changes import preview_change
 from dray.cli.dashboard.cluster_watch import follow_cluster
 from dray.cli.dashboard.core.changes import (

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.base.exit_status import UsageError
-from dray.cli.workflows.storage import volume_copies
+from dray.cli.workflows.storage import local_backups
 from dray.daemon.log import get_logger
 from dray.errors import DrayError, FailedPrecondition, Unavailable
 from dray.model import VolumeSpec
@@ -94,11 +94,11 @@ def mounted(directory: Path, *options: str) -> Iterator[None]:
 
 
 def _backup(cluster: Cluster, path: Path, *, is_in_use: bool = False) -> str:
-    return asyncio.run(volume_copies.back_up_volume(cluster, FIRST, path, is_in_use=is_in_use))[1]
+    return asyncio.run(local_backups.back_up_volume(cluster, FIRST, path, is_in_use=is_in_use))[1]
 
 
 def _restore(cluster: Cluster, path: Path) -> None:
-    asyncio.run(volume_copies.restore_volume(cluster, FIRST, path))
+    asyncio.run(local_backups.restore_volume(cluster, FIRST, path))
 
 
 def _move(cluster: Cluster) -> None:
@@ -173,7 +173,7 @@ def test_a_backup_of_an_earlier_release_is_restored(cluster, tmp_path, tar_forma
     os.chown(cluster.second, 999, 999)
     with tarfile.open(tmp_path / "backup", mode="w", format=tar_format) as archive:
         archive.add(cluster.second, ".")
-    assert not volume_copies.verify_backup_file(tmp_path / "backup").has_checksum
+    assert not local_backups.verify_backup_file(tmp_path / "backup").has_checksum
     _restore(cluster, tmp_path / "backup")
     assert sorted(os.listdir(cluster.first)) == ["link", "ü" * 100]
     assert (cluster.first / ("ü" * 100)).read_text() == "42"
@@ -189,7 +189,7 @@ def test_any_damage_to_a_backup_is_detected(cluster: Cluster, tmp_path: Path) ->
     for variant in (*flips, *cuts, data + b"more", bytes(len(data))):
         damaged.write_bytes(variant)
         with pytest.raises(UsageError, match="not a complete archive"):
-            volume_copies.verify_backup_file(damaged)
+            local_backups.verify_backup_file(damaged)
     damaged.write_bytes(data.replace(b"\0old\0", b"\0odd\0"))
     _assert_refused(cluster, damaged, "checksum does not match")
 
@@ -201,7 +201,7 @@ def test_a_cut_backup_of_an_earlier_release_is_detected(tmp_path: Path) -> None:
     for variant in (data[:512], data[:1024], data[:512] + b"?" + data[513:], bytes(1024) + data):
         path.write_bytes(variant)
         with pytest.raises(UsageError, match="not a complete archive"):
-            volume_copies.verify_backup_file(path)
+            local_backups.verify_backup_file(path)
 
 
 def test_an_archive_stays_inside_the_volume(cluster: Cluster, tmp_path: Path) -> None:
@@ -352,6 +352,6 @@ def test_a_volume_on_an_older_node_is_backed_up_but_not_replaced(
 
     cluster.copy_from_task = copy_from_task
     assert "only through Docker" in _backup(cluster, tmp_path / "backup")
-    assert volume_copies.verify_backup_file(tmp_path / "backup").has_checksum
+    assert local_backups.verify_backup_file(tmp_path / "backup").has_checksum
     with pytest.raises(FailedPrecondition, match="earlier release"):
         asyncio.run(compare_copies(cluster, ("n1", FIRST), ("n2", SECOND)))

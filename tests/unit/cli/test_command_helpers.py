@@ -25,8 +25,8 @@ from dray.cli.parser.builder import build_parser
 from dray.cli.terminal.status_line import StatusLine
 from dray.cli.terminal.top import render_top_screen
 from dray.cli.views.changes import update_batch_lines
-from dray.cli.views.details import ExplainView, scaling_lines
 from dray.cli.views.log_lines import LogLineFormatter
+from dray.cli.views.status_and_explain import ExplainView, scaling_lines
 from dray.cli.views.tasks import container_ids
 from dray.cli.views.text import (
     format_age,

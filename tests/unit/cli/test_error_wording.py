@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.base.connection import _report_loop_error
-from dray.cli.views.details import _format_attempt
+from dray.cli.views.status_and_explain import _format_attempt
 from dray.cli.views.upgrades import describe_upgrade
 from dray.model import AttemptState
 from dray.views import UpgradePhase

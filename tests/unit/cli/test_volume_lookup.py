@@ -7,7 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from dray.cli.commands import volume
-from dray.cli.core.storage import find_companion_volumes, find_volumes_by_name, list_node_volumes
+from dray.cli.core.storage_pruning import (
+    find_companion_volumes,
+    find_volumes_by_name,
+    list_node_volumes,
+)
 from dray.cli.views.storage import VolumesView
 from dray.errors import Unavailable
 from dray.model import NodeCondition

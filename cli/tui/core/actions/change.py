@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.core.storage import ClusterImage, NodeVolume
+from dray.cli.core.storage_pruning import ClusterImage, NodeVolume
 from dray.cli.dashboard.core.changes import (
     ClusterChange,
     RemoveImages,

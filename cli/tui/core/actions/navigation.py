@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.core.storage import ClusterImage, NodeVolume
+from dray.cli.core.storage_pruning import ClusterImage, NodeVolume
 from dray.cli.dashboard.core.details import copyable_values
-from dray.cli.dashboard.core.locations import TABS, PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import TABS, PageKind, PageLocation
 from dray.cli.dashboard.core.pages import ListPage, TextPage
 from dray.cli.tui.core.actions.selection import page_for_selection, selected_services
 from dray.cli.tui.core.effects import CopyToClipboard, Effect, OpenShell, Quit, SaveToFile

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.pages import ListPage
 from dray.model import ServiceKey
 from dray.views import Job, Node, Problem, Project, Service, Task

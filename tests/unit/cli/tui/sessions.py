@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dray.cli.dashboard.core.locations import PageKind
+from dray.cli.dashboard.core.page_locations import PageKind
 from dray.cli.tui.core.session import Session
 from dray.views import WatchResponse
 from tests.support.tui.cluster import HEADER, NOW_S, shop

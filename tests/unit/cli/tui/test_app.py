@@ -11,7 +11,7 @@ from textual import events
 from textual.pilot import Pilot
 
 from dray.cli.dashboard.cluster_watch import follow_cluster
-from dray.cli.dashboard.core.locations import PageKind
+from dray.cli.dashboard.core.page_locations import PageKind
 from dray.cli.tui.app import ClusterApp
 from dray.cli.tui.core.session import Session
 from dray.clock import ManualClock

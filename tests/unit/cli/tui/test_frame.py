@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from dray.cli.dashboard.core.lists import ListRow
-from dray.cli.dashboard.core.locations import PageKind
+from dray.cli.dashboard.core.page_locations import PageKind
 from dray.cli.dashboard.core.pages import ListPage
 from dray.cli.dashboard.core.styled_text import display_width
 from dray.cli.tui.core.frame import render_frame

@@ -10,7 +10,7 @@ from dray.cli.dashboard.core.changes import (
     SetAvailability,
     scale_confirmation,
 )
-from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.pages import ListPage
 from dray.cli.tui.core.commands import COMMANDS
 from dray.cli.tui.core.effects import (

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from dray.cli.dashboard.core.cluster import STALE_STATE_TTL_S, ClusterState
-from dray.cli.dashboard.core.locations import PageKind, PageLocation
+from dray.cli.dashboard.core.page_locations import PageKind, PageLocation
 from dray.cli.dashboard.core.pages import PAGE_BYTES_MAX, PAGE_LINES_MAX, TextLine, TextPage
 from dray.cli.dashboard.core.styled_text import (
     Line,

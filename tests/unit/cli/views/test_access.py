@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from dray.cli.views.access import TokensView, UsersView, WhoamiView, describe_permissions
-from dray.cli.views.authority import AuthorityView
+from dray.cli.views.ca_status import AuthorityView
 from dray.cli.views.secrets import SecretsKeysView
 from dray.views import (
     ClusterAuthority,

@@ -12,7 +12,7 @@ from rich.console import Console
 
 from dray.cli.base.render import PIPED_OUTPUT_WIDTH, to_rich_table, write_table, write_view
 from dray.cli.base.settings import OutputFormat
-from dray.cli.views.installation import ComponentVersion, VersionsView
+from dray.cli.views.init_and_version import ComponentVersion, VersionsView
 from dray.cli.views.tables import Table
 
 _VIEW = VersionsView(

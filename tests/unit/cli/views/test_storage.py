@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.core.storage import find_volumes_by_name, list_node_volumes, plan_prune
+from dray.cli.core.storage_pruning import find_volumes_by_name, list_node_volumes, plan_prune
 from dray.cli.views.storage import DiskUsageView, ImagesView, VolumesView, prune_lines
 from dray.images import full_name
 from dray.views import StorageAnswer, StoredImage, StoredVolume

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from dray.cli.views.installation import VersionsView, list_cluster_versions
+from dray.cli.views.init_and_version import VersionsView, list_cluster_versions
 from dray.model import NodeCondition
 from tests.unit.cli.views.builders import a_node_view
 

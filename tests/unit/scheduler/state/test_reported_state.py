@@ -11,7 +11,7 @@ import pytest
 
 from dray.cli.dashboard.core.lists import is_healthy, summarize_service_state
 from dray.cli.dashboard.core.styled_text import Tone
-from dray.cli.views.details import ExplainView
+from dray.cli.views.status_and_explain import ExplainView
 from dray.cli.views.tasks import TasksView
 from dray.cli.views.text import format_slot_counts
 from dray.cluster.node_messages import REBOOTED_REASON

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dray.cli.core.storage import NodeVolume, plan_prune
+from dray.cli.core.storage_pruning import NodeVolume, plan_prune
 from dray.cli.views.storage import VolumesView, prune_lines, removal_line
 from dray.scheduler.features.volumes.core.mounts import with_mounting_services
 from dray.views import StorageAnswer, StoredVolume

@@ -1,6 +1,6 @@
 """Measures calls of the client library and whole `dray ps` processes. Prints JSON.
 
-`python -m benchmarks.client.api [--tasks 2000] [--repeats 15]`
+`python -m benchmarks.client.call_latency [--tasks 2000] [--repeats 15]`
 
 Two schedulers serve the users' API in one process of their own, over a store in memory; the leader
 holds a cluster of so many running tasks. Measured are whole calls of the client library through

@@ -1,10 +1,10 @@
 """Runs Debian's Prometheus with `examples/monitoring` in a real cluster, and measures its cost.
 
-`python -m benchmarks.cluster.metrics [--containers 100] [--rounds 3]` (as root) runs three managers
-with mTLS. Every target must be up, and every query of the dashboard and the rules must return data.
-The cost is the CPU time of all dray daemons while Prometheus scrapes, minus that while it is
-stopped. Then the leader loses power. Prints JSON; returns 1 if a check fails or the cost is above 1
-%.
+`python -m benchmarks.cluster.prometheus_cost [--containers 100] [--rounds 3]` (as root) runs three
+managers with mTLS. Every target must be up, and every query of the dashboard and the rules must
+return data. The cost is the CPU time of all dray daemons while Prometheus scrapes, minus that while
+it is stopped. Then the leader loses power. Prints JSON; returns 1 if a check fails or the cost is
+above 1 %.
 """
 
 from __future__ import annotations

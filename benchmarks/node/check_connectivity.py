@@ -1,6 +1,6 @@
 """Tries every way between the containers of five nodes. Prints JSON; ends with 1 if one is closed.
 
-`python -m benchmarks.node.network_reach [--hosts N] [--services N]`
+`python -m benchmarks.node.check_connectivity [--hosts N] [--services N]`
 
 Needs root: hosts of the lab with real engines and the FORWARD policy DROP, one container of every
 service on each. From inside each container, over TCP (a mebibyte there and back) and UDP (a
@@ -144,7 +144,7 @@ def path_mtu(cluster: Cluster) -> dict[str, Any]:
 def main(argv: Sequence[str] | None = None) -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.node.network_reach", description=__doc__
+        prog="python -m benchmarks.node.check_connectivity", description=__doc__
     )
     parser.add_argument("--hosts", type=int, default=5, metavar="N")
     parser.add_argument("--services", type=int, default=3, metavar="N")

@@ -1,9 +1,9 @@
 """Measures log search beside `zstd -dc | grep`, rotation, and what archiving costs a rollout.
 
-`python -m benchmarks.cluster.logs [--nodes 3] [--search-mb 1000] [--write-mb 10000] [--runs 3]` (as
-root) starts a lab. The searched archives are written with the node's own code, not through Docker;
-`--search-mb` is their text on each node. Prints JSON; returns 1 if a search takes more than twice
-as long as the pipeline, or a log exceeds its limit.
+`python -m benchmarks.cluster.log_search_and_archiving [--nodes 3] [--search-mb 1000] [--write-mb
+10000] [--runs 3]` (as root) starts a lab. The searched archives are written with the node's own
+code, not through Docker; `--search-mb` is their text on each node. Prints JSON; returns 1 if a
+search takes more than twice as long as the pipeline, or a log exceeds its limit.
 """
 
 from __future__ import annotations

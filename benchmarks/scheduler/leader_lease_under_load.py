@@ -1,6 +1,7 @@
 """Does a leader keep its lease while people ask it for the heaviest things? Prints JSON.
 
-    python -m benchmarks.scheduler.leader_lease [--tasks 100000] [--seconds 120] [--callers 2]
+    python -m benchmarks.scheduler.leader_lease_under_load [--tasks 100000] [--seconds 120]
+[--callers 2]
 
 One etcd, one `dray scheduler run`, and nodes that speak node.proto and run nothing
 (`tests.support.fakes.node`), on one machine. When all tasks run, every kind of call is made at
@@ -260,7 +261,7 @@ def _scheduler(scheduler: SchedulerProcess) -> dict[str, Any]:
 
 def main() -> int:
     """Measure, and print the figures as JSON."""
-    parser = argparse.ArgumentParser(prog="benchmarks.scheduler.leader_lease")
+    parser = argparse.ArgumentParser(prog="benchmarks.scheduler.leader_lease_under_load")
     parser.add_argument("--tasks", type=int, default=100_000, help="that run before")
     parser.add_argument("--seconds", type=float, default=120.0, help="of calls")
     parser.add_argument("--callers", type=int, default=2, help="of each kind of call")

@@ -1,10 +1,10 @@
 """Lets a job run by the clock on real engines while the leader is killed again and again.
 
-`python -m benchmarks.cluster.jobs [--ticks 200] [--every 4] [--kill 12]` (as root) brings up three
-hosts of the lab, two of them with a scheduler. Every few seconds the leading scheduler is killed,
-and started again. Each container of the job writes its tick, its run and the time to a file of its
-host, and ticks are counted from these files, whatever the cluster says. Prints JSON; returns 1 if a
-tick was missed or ran twice.
+`python -m benchmarks.cluster.jobs_during_failover [--ticks 200] [--every 4] [--kill 12]` (as root)
+brings up three hosts of the lab, two of them with a scheduler. Every few seconds the leading
+scheduler is killed, and started again. Each container of the job writes its tick, its run and the
+time to a file of its host, and ticks are counted from these files, whatever the cluster says.
+Prints JSON; returns 1 if a tick was missed or ran twice.
 
 A tick that comes while the run before it is under way is skipped: the cluster tells the last such
 one, and what nobody saw in time counts as missed. So give runs the time to end (`--every 10 --kill

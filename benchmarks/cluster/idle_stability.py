@@ -1,9 +1,10 @@
 """Checks that nothing moves on an idle cluster while its machine is busy. Prints JSON.
 
-`python -m benchmarks.cluster.idle [--minutes N] [--burn N]` (as root): five hosts of the lab, three
-with a scheduler and etcd, 20 replicas that nobody touches. With `--burn` so many processes compute
-all the while; whatever else the machine does is load, too, and the load average is told. Ends with
-1 when a container was started, stopped or moved, or when a node was held to be anything but ready.
+`python -m benchmarks.cluster.idle_stability [--minutes N] [--burn N]` (as root): five hosts of the
+lab, three with a scheduler and etcd, 20 replicas that nobody touches. With `--burn` so many
+processes compute all the while; whatever else the machine does is load, too, and the load average
+is told. Ends with 1 when a container was started, stopped or moved, or when a node was held to be
+anything but ready.
 """
 
 from __future__ import annotations

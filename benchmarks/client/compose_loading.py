@@ -1,6 +1,7 @@
 """Measures the loading of Compose files: time and memory. Prints JSON.
 
-`python -m benchmarks.client.compose [--runs N] [--services N] [--corpus FOLDER] [--scaling]`
+`python -m benchmarks.client.compose_loading [--runs N] [--services N] [--corpus FOLDER]
+[--scaling]`
 
 A generated project, in CPU time of one process; beside it, in the same rounds, what PyYAML alone
 needs to parse the same text. A corpus is a folder with `cases.json` and `cases/`; it is loaded

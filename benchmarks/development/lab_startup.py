@@ -1,8 +1,8 @@
 """Measures the test lab: time to come up and go, and memory.
 
-`python -m benchmarks.development.lab` prints JSON. Needs root. Every figure is of whole calls of
-`Lab.up` and `Lab.down`, as a test sees them: with images loaded, and with the check that nothing is
-left.
+`python -m benchmarks.development.lab_startup` prints JSON. Needs root. Every figure is of whole
+calls of `Lab.up` and `Lab.down`, as a test sees them: with images loaded, and with the check that
+nothing is left.
 """
 
 import argparse
@@ -105,7 +105,7 @@ def machine() -> dict[str, object]:
 def main(argv: Sequence[str] | None = None) -> int:
     """Measure and print."""
     parser = argparse.ArgumentParser(
-        prog="python -m benchmarks.development.lab", description=__doc__
+        prog="python -m benchmarks.development.lab_startup", description=__doc__
     )
     parser.add_argument("--hosts", type=int, nargs="+", default=DEFAULT_HOSTS, metavar="N")
     parser.add_argument("--repeats", type=int, default=DEFAULT_REPEATS, metavar="N")

@@ -1,7 +1,8 @@
 """Measures `dray ui` in a terminal, with 2,000 tasks on 100 nodes that change 50 times a second.
 
-`python -m benchmarks.client.ui [--tasks N] [--nodes N] [--changes N]` prints JSON; no cluster is
-needed: a process of its own tells objects as a scheduler does, and every 5 s what all of them use.
+`python -m benchmarks.client.tui_under_load [--tasks N] [--nodes N] [--changes N]` prints JSON; no
+cluster is needed: a process of its own tells objects as a scheduler does, and every 5 s what all of
+them use.
 
 - *open*: from the start of the command to the first picture with projects, and the processor time
   that it takes, which says more on a busy machine;
@@ -231,7 +232,7 @@ def main() -> int:
         asyncio.run(serve(Told(given.tasks, given.nodes, given.changes)))
         return 0
     described = about("ui")
-    command = [sys.executable, "-m", "benchmarks.client.ui", "--serve", *sys.argv[1:]]
+    command = [sys.executable, "-m", "benchmarks.client.tui_under_load", "--serve", *sys.argv[1:]]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as server:
         assert server.stdout is not None
         try:
